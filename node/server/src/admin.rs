@@ -66,7 +66,8 @@ pub struct Admin {
 }
 
 /// Returns the node's metrics in the Prometheus text format, for a program that has its own
-/// `/metrics` route. They are the metrics that [`Admin`] serves, without its HTTP requests.
+/// `/metrics` route. They are the metrics that [`Admin`] serves, without its HTTP requests and
+/// without the [diagnosis](Node::diagnose).
 #[must_use]
 pub fn metrics<S: StateMachine>(node: &Node<S>) -> String {
     http::node_metrics(node.handle())

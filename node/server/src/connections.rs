@@ -419,10 +419,11 @@ mod tests {
     use super::*;
     use crate::http::Guarded;
     use crate::limits::{Descriptor, Limits, Slots};
-    use holm_runtime::config::Start;
+
     use holm_runtime::handle::Node;
     use holm_runtime::store::Store;
     use holm_runtime::testing::Cluster;
+    use holm_runtime::testing::wait_for_status;
     use std::net::{IpAddr, Ipv4Addr};
     use tokio::io::{DuplexStream, duplex};
 
@@ -454,11 +455,8 @@ mod tests {
     }
 
     impl Member {
-        /// Opens a single member. With `Start::Join` the member never has a leader, so writes
-        /// block.
-        async fn open(start: Start, gate: Gate) -> Self {
+        async fn open(gate: Gate) -> Self {
             let builder = Cluster::<Store>::new(1).builder(1);
-            let builder = if start == Start::Join { builder.form_if_new(false) } else { builder };
             let node = builder.open(Store::default()).await.expect("it opens");
             Self::serve(node, gate)
         }
@@ -481,7 +479,7 @@ mod tests {
         }
 
         async fn open_leader() -> Self {
-            Self::open(Start::Bootstrap, Gate::default()).await
+            Self::open(Gate::default()).await
         }
 
         /// Sends bytes on a new connection.
@@ -639,7 +637,13 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn shutdown_responds_to_waiting_requests() {
-        let member = Member::open(Start::Join, Gate::default()).await;
+        // Without a quorum, requests block.
+        let cluster = Cluster::<Store>::start(2).await;
+        wait_for_status(&cluster[1], |status| status.commit > 0).await;
+        cluster.stop([2]).await;
+        wait_for_status(&cluster[1], |status| status.leader.is_none()).await;
+        let member = Member::serve(cluster[1].clone(), Gate::default());
+
         let mut waiting = Vec::new();
         for (line, status) in [
             ("PUT /v1/kv/a", "504"),
@@ -702,12 +706,11 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn timeouts_apply_after_fast_path_request() {
         let short = Duration::from_millis(50);
-        let member = Member::open(Start::Bootstrap, Gate::default().with_idle_timeout(short)).await;
+        let member = Member::open(Gate::default().with_idle_timeout(short)).await;
         let idle = read_responses(member.send(PUT.as_bytes()).await).await;
         assert_eq!(idle.matches("HTTP/1.1 ").count(), 1, "{idle}");
         let limits = Limits { header_timeout: short, ..Limits::default() };
-        let member =
-            Member::open(Start::Bootstrap, Gate::new(<_>::default(), Guarded::No, limits)).await;
+        let member = Member::open(Gate::new(<_>::default(), Guarded::No, limits)).await;
         let mut client = member.send(PUT.as_bytes()).await;
         client.read_u8().await.expect("an answer");
         client.write_all(&PUT.as_bytes()[..20]).await.expect("there is space");

@@ -46,6 +46,11 @@ fn check_reports_status_without_changes() {
     assert_eq!(read_files(&data).keys().collect::<Vec<_>>(), before.keys().collect::<Vec<_>>());
     assert!(read_files(&data) == before, "a file was changed");
 
+    fs::write(data.join("history"), "x").expect("written");
+    // A save may have been interrupted by the kill.
+    let _ = fs::remove_file(data.join("history.new"));
+    assert_contains(&cluster.holm(1, CHECK).ok(), "the file `history` is corrupt");
+
     let segment = before.keys().find(|name| name.starts_with("segment-")).expect("a log");
     let segment = fs::File::options().write(true).open(data.join(segment)).expect("there");
     segment.write_all_at(&[1; 512], 0).expect("written");

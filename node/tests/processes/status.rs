@@ -55,12 +55,17 @@ fn healthy_start_matches_golden_shape() {
     let report = || status.ok().split("\nwarning: member ").next().unwrap().to_owned();
     let healthy = poll(report, is_healthy);
     assert_eq!(healthy.lines().count(), 6, "{healthy}");
+    poll(|| cluster.holm(1, "status --healthy").run().code, |code| *code == 0);
 
     cluster.kill(3);
     let is_degraded = |text: &String| {
         text.starts_with("cluster local is degraded") && text.contains("member 3 is unreachable")
     };
     poll(|| status.ok(), is_degraded);
+
+    let outcome = cluster.holm(1, "status --healthy --output json").run();
+    assert_eq!(outcome.code, 1);
+    assert!(outcome.stdout.contains("\"unreachable\""), "{}", outcome.stdout);
 }
 
 #[test]

@@ -14,7 +14,6 @@ use crate::client::ClientRequest;
 use axum::http::Method;
 use clap::Args;
 use holm_runtime::cluster::diagnosis::Verdict;
-use holm_runtime::cluster::status::Status;
 use serde_json::{Value, json};
 use std::time::SystemTime;
 use survey::Surveyor;

@@ -130,11 +130,17 @@ fn serialize_problem<S: Serializer>(
     problem.as_ref().map(describe).serialize(serializer)
 }
 
-/// A running member's report, of which each component updates its own fields.
+/// A running member's report, of which each component updates its own fields. Its `status` stays
+/// empty: the released channel has that, and a second copy at each tick would be costly.
 #[derive(Clone, Default)]
 pub(crate) struct SharedReport(Arc<RwLock<MemberReport>>);
 
 impl SharedReport {
+    /// Returns a copy of the whole report.
+    pub(crate) fn with_status(&self, status: &Status) -> MemberReport {
+        MemberReport { status: status.clone(), ..self.read().clone() }
+    }
+
     pub(crate) fn read(&self) -> RwLockReadGuard<'_, MemberReport> {
         self.0.read().unwrap_or_else(PoisonError::into_inner)
     }

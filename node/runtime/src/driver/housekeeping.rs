@@ -2,7 +2,7 @@
 //! triggers, such as retries, expiries and the status.
 //!
 //! The driver sleeps until the earliest deadline of the Raft core and of the
-//! [`Schedule`](super::context::schedule::Schedule). Housekeeping runs at the tick after a change, and at
+//! context's `Schedule`. Housekeeping runs at the tick after a change, and at
 //! the deadlines that the components name. An idle member therefore wakes only for heartbeats, and
 //! to refresh what changes without an event, such as the transport's counters.
 
@@ -159,7 +159,10 @@ impl Driver {
     fn keep_house(&mut self, now: u64) -> Result<(), Stop> {
         self.machine.advance(&mut self.cx)?;
         match self.machine.needed_copy(&self.cx) {
-            Some(index_min) => self.peers.fetcher.start(&self.cx, index_min),
+            Some(index_min) => {
+                let (status, _) = self.reporter.channels();
+                self.peers.fetcher.start(&self.cx, status.subscribe(), index_min);
+            }
             None => self.peers.fetcher.cancel(),
         }
 

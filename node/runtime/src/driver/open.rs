@@ -439,9 +439,7 @@ fn log_outdated_file(cx: &Context) {
 fn spawn(driver: Driver, disk: Arc<TrackedDisk>, stopped: watch::Sender<Option<Stop>>) {
     // Create the guard outside the task, because the task may be dropped before its first poll.
     let (status, leader_changed) = driver.reporter.channels();
-    let report = driver.cx.report.clone();
-    let guard =
-        StopGuard { status, report, leader_changed, stopped, stop: None, is_polling: false };
+    let guard = StopGuard { status, leader_changed, stopped, stop: None, is_polling: false };
 
     tokio::task::spawn(async move {
         // The guard is declared first, so it is dropped after the driver.
@@ -466,7 +464,6 @@ fn spawn(driver: Driver, disk: Arc<TrackedDisk>, stopped: watch::Sender<Option<S
 
 /// A guard that reports the stop reason to the node's handles when it is dropped.
 struct StopGuard {
-    report: SharedReport,
     status: watch::Sender<Status>,
     leader_changed: Arc<Notify>,
     stopped: watch::Sender<Option<Stop>>,
@@ -491,7 +488,6 @@ impl Drop for StopGuard {
                 status.role = "stopped".into();
                 status.leader = None;
                 status.stopped.get_or_insert_with(|| reason.into());
-                self.report.write().status.clone_from(status);
             });
             stop
         });

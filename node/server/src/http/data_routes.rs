@@ -4,8 +4,7 @@
 use super::Context;
 use crate::web::response::Problem;
 use axum::http::Method;
-use holm_runtime::cluster::report::MemberReport;
-use holm_runtime::cluster::status::Role;
+use holm_runtime::cluster::status::{Role, Status};
 use holm_runtime::handle::Handle;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
@@ -30,7 +29,7 @@ pub(super) async fn check(app: &Context, method: &Method, route: &str) -> Result
     }
 
     // The box keeps the timer out of the future of every request.
-    if node.with_report(has_state) || Box::pin(wait_for_formation(node)).await {
+    if node.with_status(has_state) || Box::pin(wait_for_formation(node)).await {
         return Ok(());
     }
 
@@ -41,14 +40,14 @@ pub(super) async fn check(app: &Context, method: &Method, route: &str) -> Result
     ))
 }
 
-const fn has_state(report: &MemberReport) -> bool {
-    report.status.commit > 0
+const fn has_state(status: &Status) -> bool {
+    status.commit > 0
 }
 
 /// Waits while the state is about to arrive, and returns whether it has. A script may send its
 /// first request as soon as it has started all members.
 async fn wait_for_formation(node: &Handle) -> bool {
-    let time_limit = |MemberReport { status, .. }: &MemberReport| {
+    let time_limit = |status: &Status| {
         let all_connected = status.members.iter().all(|member| member.route().is_connected());
         match status.role() {
             Role::Waiting | Role::Repairing | Role::Stopped => Duration::ZERO,
@@ -58,8 +57,8 @@ async fn wait_for_formation(node: &Handle) -> bool {
     };
 
     let started_at = Instant::now();
-    while !node.with_report(has_state) {
-        if started_at.elapsed() >= node.with_report(time_limit) {
+    while !node.with_status(has_state) {
+        if started_at.elapsed() >= node.with_status(time_limit) {
             return false;
         }
         sleep(POLL_INTERVAL).await;

@@ -1,12 +1,10 @@
 //! Warns in the log and in `holm serve --check` about certificates that expire soon or are invalid.
 
-use super::SERVER_SETTINGS;
 use crate::terminal::escape;
 use holm_runtime::cluster::certificate::CertificateStatus;
 use holm_runtime::cluster::diagnosis::check_certificate;
 use holm_runtime::handle::Handle;
 use std::convert::Infallible;
-use std::fmt;
 use std::time::{Duration, SystemTime};
 use tokio::sync::watch;
 

@@ -4,8 +4,9 @@
 use super::member::{Member, connect, get};
 use super::tls::{self, CLIENT, FOREIGN, TRUSTING, add, assert_rejected};
 use super::{entry, new_token};
-use crate::support::assert_contains;
+use crate::support::{assert_contains, poll};
 use holm::server::access::Token;
+use holm::server::client::ClientRequest;
 use std::net::TcpStream;
 
 pub(super) const RELOADED: &str = "tokens and certificates for HTTP were reloaded";
@@ -43,6 +44,12 @@ fn sighup_reloads_tokens_on_open_streams() {
         assert_eq!((status(&stream, &old), status(&stream, &new)), (401, 200));
         member.configure(1, &valid);
     }
+
+    // The rejection is a problem until a reload succeeds.
+    let problems = || member.send_as(&new, &ClientRequest::get("/v1/cluster")).1;
+    assert_contains(&problems(), "reload_rejected");
+    member.reload(1, RELOADED);
+    poll(problems, |text| !text.contains("reload_rejected"));
 }
 
 #[test]

@@ -18,7 +18,7 @@ impl Histories {
 
     /// Checks a member's report. All running members must have been recorded.
     pub(crate) fn check<S: StateMachine>(&self, node: &Node<S>) {
-        let reported = node.handle().with_report(|report| report.clusters.len());
+        let reported = node.handle().cluster_count();
         let existing = self.0.len().max(1);
         ensure(reported <= existing, NAME, || {
             format!("member {} reports {reported} clusters, but there were {existing}", node.id())

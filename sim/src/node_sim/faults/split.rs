@@ -152,7 +152,8 @@ impl Nemesis {
 
     /// Checks that all members forget the cluster of a machine that is off.
     async fn check_reports_end(&self, member: &Member) {
-        let reports_split = |node: AnyNode| with_node!(node, node => node.handle().with_report(|report| report.clusters.len()) > 1);
+        let reports_split =
+            |node: AnyNode| with_node!(node, node => node.handle().cluster_count() > 1);
 
         // A paused member forgets nothing, and a cut link delays the last description.
         let limit = self.recovery_timeout();

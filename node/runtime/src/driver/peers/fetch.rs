@@ -4,7 +4,6 @@
 //! even lead. Any member with a database can be the source.
 
 use crate::cluster::control::{Call, CallError, FetchRequest};
-use crate::cluster::report::SharedReport;
 use crate::cluster::status::Status;
 use crate::config::blocking::run_blocking;
 use crate::config::environment::Environment;
@@ -20,7 +19,7 @@ use holm_state::durable::spool::Spool;
 use std::io::{self, Write};
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
@@ -55,8 +54,8 @@ impl Fetcher {
     }
 
     /// Starts the task that downloads another member's database, unless it has run before. The copy
-    /// must reach the log index `index_min`.
-    pub(crate) fn start(&mut self, cx: &Context, index_min: u64) {
+    /// must reach the log index `index_min`. `status` supplies the members to try.
+    pub(crate) fn start(&mut self, cx: &Context, status: watch::Receiver<Status>, index_min: u64) {
         bug!(LostDatabaseNotFetched => return);
         let Some(requests) = self.requests.take() else { return };
 
@@ -72,7 +71,7 @@ impl Fetcher {
             cancelled: Some(cancelled),
         };
 
-        self.task = Some(tokio::task::spawn(fetch.run(cx.report.clone(), cx.disk_events.clone())));
+        self.task = Some(tokio::task::spawn(fetch.run(status, cx.disk_events.clone())));
         self.running = Some(running);
     }
 
@@ -105,9 +104,13 @@ struct Fetch {
 impl Fetch {
     /// Tries to download the database from each other member in turn, beginning with the leader,
     /// until one succeeds or the task is cancelled. Sends the snapshot to the driver on `events`.
-    async fn run(mut self, report: SharedReport, events: mpsc::UnboundedSender<DiskEvent>) {
+    async fn run(
+        mut self,
+        status: watch::Receiver<Status>,
+        events: mpsc::UnboundedSender<DiskEvent>,
+    ) {
         while self.wait(sleep(RETRY_PAUSE)).await.is_some() {
-            let Status { node, leader, mut members, .. } = report.read().status.clone();
+            let Status { node, leader, mut members, .. } = status.borrow().clone();
             members.sort_by_key(|member| Some(member.node) != leader);
 
             let sources = members.iter().filter(|member| member.node != node);

@@ -10,6 +10,7 @@ use crate::cluster::error_cause::describe_too_old_to_restore;
 use crate::cluster::error_cause::{ErrorCause, MemberCause, describe_outdated};
 use crate::cluster::member_info::{MemberInfo, epoch_of, public_epoch};
 use crate::cluster::members::{IncarnationNumber, Member, Members, StorageKind};
+use crate::cluster::report::MemberReport;
 use crate::cluster::route::Route;
 use crate::cluster::status::{LinksStatus, MemberStatus, Role, Status};
 use crate::cluster::topology;
@@ -80,7 +81,7 @@ impl PeerView {
 /// Updates the member's report with the state of the Raft core and of the links.
 #[derive(Default)]
 pub(crate) struct Reporter {
-    /// The released view of the report, which closes when the driver ends.
+    /// The report's status. The released API has this channel, which closes when the driver ends.
     status: watch::Sender<Status>,
     /// The uptime at which the status was last published.
     published_at_ms: u64,
@@ -129,8 +130,7 @@ impl Reporter {
             cx.is_witness || cx.capabilities.supports(peer, Capability::ErrorCauses) == Some(true);
 
         let access = cx.system.access_summary();
-        let mut report = cx.report.write();
-        report.access = access;
+        let report = MemberReport { access, ..cx.report.with_status(&self.status.borrow()) };
         if sends_trailer { encode_report(&report) } else { encode_status(&report) }.into()
     }
 
@@ -195,17 +195,13 @@ impl Reporter {
             self.write_problem_log.observe(status.node, status.disk, writes, now);
         }
 
-        // One update keeps the status consistent with the causes of its errors.
-        let mut report = cx.report.write();
-        debug_assert!(report.status.snapshot <= status.snapshot, "an older snapshot is the newest");
-        report.status.clone_from(&status);
-        report.error_causes = Some(causes);
-        report.writes = Some(writes);
-        report.witness = witness_status(cx, overview, situation.as_ref());
-        report.situation = situation;
-        drop(report);
-
-        self.send_status(cx, status);
+        let witness = witness_status(cx, overview, situation.as_ref());
+        self.send_status(cx, status, |report| {
+            report.error_causes = Some(causes);
+            report.writes = Some(writes);
+            report.witness = witness;
+            report.situation = situation;
+        });
         self.published_at_ms = cx.uptime_ms();
     }
 
@@ -214,8 +210,9 @@ impl Reporter {
         cx.uptime_ms() - self.published_at_ms
     }
 
-    /// Publishes the status, and wakes the tasks that wait for a change.
-    fn send_status(&self, cx: &Context, status: Status) {
+    /// Publishes the status, and wakes the tasks that wait for a change. The report gets its
+    /// `update` under the same lock, so that the causes match the errors.
+    fn send_status(&self, cx: &Context, status: Status, update: impl FnOnce(&mut MemberReport)) {
         // A member may be elected again between two statuses, so a leader's term counts too.
         let leadership = |status: &Status| {
             (
@@ -229,7 +226,9 @@ impl Reporter {
         let has_changed = self.status.send_if_modified(|published| {
             has_new_leader = leadership(published) != leadership(&status);
             let changed = *published != status;
+            debug_assert!(published.snapshot <= status.snapshot, "the snapshot index fell");
             *published = status;
+            update(&mut cx.report.write());
             changed
         });
 

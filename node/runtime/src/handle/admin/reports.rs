@@ -5,6 +5,7 @@ use crate::StateMachine;
 use crate::cluster::control::{Call, CallError};
 use crate::cluster::diagnosis::Diagnosis;
 use crate::cluster::report::{ClusterReport, MemberReport, MemberResponse};
+use crate::cluster::status::Status;
 use crate::compat::releases::decode_report;
 use crate::driver::DriverRequest;
 use crate::handle::{Handle, Node, RpcError};
@@ -45,7 +46,7 @@ impl<S: StateMachine> Node<S> {
 impl Handle {
     /// Implements [`Node::report`].
     pub fn report(&self) -> MemberReport {
-        let mut report = self.report.read().clone();
+        let mut report = self.report.with_status(&self.status.borrow());
 
         // These facts change with each command, or are costly, so only a request computes them.
         report.access = self.system.access_summary();
@@ -58,9 +59,14 @@ impl Handle {
         report
     }
 
-    /// Reads a part of the report, without the facts that [`report`](Self::report) computes.
-    pub fn with_report<T>(&self, read: impl FnOnce(&MemberReport) -> T) -> T {
-        read(&self.report.read())
+    /// Reads the status without copying it.
+    pub fn with_status<T>(&self, read: impl FnOnce(&Status) -> T) -> T {
+        read(&self.status.borrow())
+    }
+
+    /// Returns the number of clusters that the report describes, including this member's own.
+    pub fn cluster_count(&self) -> usize {
+        self.report.read().clusters.len()
     }
 
     /// Changes the facts that the driver does not know, such as those of the HTTP API.
@@ -137,5 +143,27 @@ impl Handle {
     pub fn farthest_round_trip(&self) -> Duration {
         let peers = &self.report.read().timeouts.peers;
         Duration::from_millis(peers.iter().map(|peer| peer.round_trip_ms).max().unwrap_or(0))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::testing::{Cluster, Counter, wait_until};
+
+    #[tokio::test(start_paused = true)]
+    async fn replayed_write_has_no_time() {
+        let cluster = Cluster::<Counter>::start(1).await;
+        let since_write =
+            |cluster: &Cluster<Counter>| cluster[1].report().clusters[0].since_write_ms;
+        wait_until(async || cluster[1].propose(1).await.is_ok() && since_write(&cluster).is_some())
+            .await;
+
+        cluster.stop([1]).await;
+        let node = cluster.builder(1).open(Counter(0)).await.unwrap();
+        node.read(|_| ()).await.unwrap();
+        let age = || node.report().clusters[0].age_ms;
+        let replayed_at = age();
+        wait_until(async || age() > replayed_at).await;
+        assert_eq!(node.report().clusters[0].since_write_ms, None);
     }
 }

@@ -23,19 +23,14 @@ use holm_runtime::cluster::members::{Member, MemberRole};
 use holm_runtime::cluster::report::{ClusterReport, MemberReport};
 use holm_runtime::cluster::status;
 use holm_runtime::cluster::status::Status;
-use holm_runtime::cluster::timeouts::Timeouts;
 use holm_runtime::courier::Summary;
+use holm_runtime::handle::Handle;
 use holm_runtime::handle::read::{Consistency, ReadOptions};
-use holm_runtime::handle::{Handle, Node};
-use holm_runtime::store::StoreUsage;
-use holm_runtime::{FaultTolerance, WitnessStatus};
 use serde_json::{Value, json};
-use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 use std::time::SystemTime;
 use tokio::sync::watch;
-use tokio::task::JoinSet;
 
 // All routes accept `timeout_ms`. Most routes here respond immediately and only validate it.
 const PARAMS: &[&str] = &["timeout_ms"];

@@ -135,8 +135,6 @@ export function collectLinks(members) {
   return links;
 }
 
-
-
 /**
  * Draws islands, members and links.
  * @param {SVGSVGElement} svg

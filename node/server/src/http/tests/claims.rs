@@ -115,10 +115,8 @@ async fn claim_responses_include_token_and_holder() {
 
 #[tokio::test(start_paused = true)]
 async fn rendezvous_returns_owner_and_holder() {
-    let no_owner =
-        json!({ "key": "k", "owner": null, "order": [], "configuration": 0, "holder": null });
     let found = send(&leaderless_api().await, "GET", "/v1/rendezvous/k?island=north", "").await;
-    assert_eq!((found.status, found.json()), (200, no_owner));
+    assert_eq!(found.status, 503, "the member has no state");
     let router = leader_api().await;
     let token = claim(&router, 1, "", &[]).await.json()["token"].clone();
     let found = send(&router, "GET", "/v1/rendezvous/k?island=north", "").await;

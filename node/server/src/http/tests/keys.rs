@@ -94,12 +94,20 @@ async fn idle_long_poll_requires_leader() {
     let quiet =
         changes(&router, &format!("prefix=a&since={}&timeout_ms=100", since(&router, 0))).await;
     assert_eq!((&quiet["keys"], &quiet["since"]), (&json!([]), &json!(since(&router, 1))));
-    let router = leaderless_api().await;
-    let response = send(&router, "GET", "/v1/kv?since=a0&timeout_ms=100", "").await;
+
+    let cluster = Cluster::<Store>::start(2).await;
+    let router = Dispatcher::new(Arc::default(), cluster[1].clone());
+    put(&router, "b", "other").await;
+    cluster[2].shutdown().await;
+    wait_for_status(&cluster[1], |status| status.leader.is_none()).await;
+
+    let cursor = since(&router, 1);
+    let response = send(&router, "GET", &format!("/v1/kv?since={cursor}&timeout_ms=100"), "").await;
     assert_eq!(response.status, 503);
-    let local = changes(&router, "since=a0&timeout_ms=100&consistency=local").await;
-    assert_eq!(local["since"], json!("a0"));
-    let behind = send(&router, "GET", "/v1/kv?since=a9&consistency=local", "").await;
+    let local = changes(&router, &format!("since={cursor}&timeout_ms=100&consistency=local")).await;
+    assert_eq!(local["since"], json!(cursor));
+    let ahead = format!("/v1/kv?since={}&consistency=local", since(&router, 9));
+    let behind = send(&router, "GET", &ahead, "").await;
     assert_eq!(behind.status, 503, "the member is behind the cursor");
 }
 

@@ -3,7 +3,6 @@
 
 use super::*;
 use holm_runtime::cluster::members::{MemberRole, Members, StorageKind};
-use holm_runtime::handle::NodeInternals;
 use holm_runtime::handle::join::JoinTicket;
 use holm_runtime::testing::wait_until;
 
@@ -172,4 +171,33 @@ async fn separate_clusters_are_reported() {
             );
         }
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn wiped_member_serves_no_data_and_is_a_problem() {
+    let mut cluster = Cluster::<Store>::start(3).await;
+    cluster.stop([3]).await;
+    cluster.wipe(3);
+    let wiped = cluster.builder(3).form_if_new(false).open(Store::default()).await.unwrap();
+
+    let router = Dispatcher::new(Arc::default(), wiped);
+    for path in ["/v1/kv/a?consistency=local", "/v1/claims?consistency=local", "/v1/kv/a"] {
+        let response = send(&router, "GET", path, "").await;
+        assert_eq!(response.status, 503, "{path}");
+        assert_eq!(response.json()["detail"], "member 3 has none of the cluster's data yet");
+    }
+
+    // An embedder, the API and the metrics show the same diagnosis.
+    let router = Dispatcher::new(Arc::default(), cluster[1].clone());
+    wait_until(async || {
+        json!(cluster[1].diagnose().await.problems.first())["code"] == "empty_storage"
+    })
+    .await;
+    let body = send(&router, "GET", "/v1/cluster", "").await.json();
+    assert_eq!(body["verdict"], "degraded");
+    assert_eq!(body["problems"][0], json!(cluster[1].diagnose().await.problems[0]));
+
+    let metrics = send(&router, "GET", "/metrics", "").await;
+    let series = r#"holm_problems{code="empty_storage",node="3",severity="transient"} 1"#;
+    assert!(String::from_utf8_lossy(&metrics.body).contains(series));
 }

@@ -72,7 +72,7 @@ pub(super) fn find_leftover(member: &Member) -> Option<String> {
     }
 
     let node = member.host.state.handle()?;
-    if with_node!(node, node => node.handle().with_report(|report| report.clusters.len()) > 1) {
+    if with_node!(node, node => node.handle().cluster_count() > 1) {
         return Some(format!("member {id} reports a separate cluster"));
     }
     if with_node!(node, node => node.witness())

@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::Node;
+use crate::cluster::diagnosis::Problem;
 use crate::cluster::error_cause::ErrorCause;
 use crate::cluster::join_protocol::JoinResponse;
 use crate::cluster::members::{Change, Promotion};
@@ -74,13 +75,16 @@ async fn confirmation_survives_restarts_and_reaches_new_member() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn new_incarnation_needs_its_own_confirmation() {
+async fn unstarted_replacement_is_unconfirmed_but_blocks_nothing() {
     let mut cluster = start(Cluster::new(3)).await;
     cluster.stop([3]).await;
     let new = cluster.open_new(3, Medium::Simulated).await;
     cluster.kill(3);
     cluster[1].change_members(Change::Replace { new }, None).await.unwrap();
-    assert_eq!(batch(&cluster[1]).await, Err(Error::OldMember { node: 3 }));
+    assert_eq!(batch(&cluster[1]).await, Ok(()));
+
+    let survey = cluster[1].handle.survey().await.unwrap();
+    assert_eq!(survey.members[2].capabilities, <_>::default());
 }
 
 #[tokio::test(start_paused = true)]
@@ -151,4 +155,21 @@ async fn first_use_blocks_old_binaries_from_joining() {
         assert_eq!(snapshot == [1, 6, 0], is_batch);
         assert_eq!(postcard::from_bytes(&snapshot), Ok(node.handle.system.freeze()));
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn staged_restore_names_member_that_is_too_old() {
+    let source = Cluster::<Store>::start(1).await;
+    let backup = source[1].backup(<_>::default()).await.unwrap();
+    let cluster = Cluster::<Store>::new(2);
+    crate::stage(&backup, backup.cluster(), &cluster.config(1), &cluster.env(1)).await.unwrap();
+    let staged = cluster.builder(1).open(Store::default()).await.unwrap();
+
+    let mut builder = cluster.builder(2).form_if_new(false);
+    builder.options.driver_options.capabilities = Capability::RefusesVoters.into();
+    let _old = builder.open(Store::default()).await.unwrap();
+
+    let names_version =
+        |problem: &Problem| problem.node == Some(2) && problem.hint.contains("0.1.4");
+    wait_until(async || staged.diagnose().await.problems.iter().any(names_version)).await;
 }

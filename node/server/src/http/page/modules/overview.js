@@ -99,8 +99,7 @@ function showFaultTolerance() {
 function showVersions() {
   byId("versions").hidden = !state.versions;
   if (!state.versions) return;
-  byId("versions").textContent =
-    `The state has version ${state.versions.state_version}.`;
+  byId("versions").textContent = `The state has version ${state.versions.state_version}.`;
 }
 
 /** Shows the timeouts in effect on the member that serves the page. */
