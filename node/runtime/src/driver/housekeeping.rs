@@ -181,7 +181,8 @@ impl Driver {
         self.peers.negotiation.advance(&mut self.cx);
         // On the leader, propose the commands that are due, such as a timestamp that expires keys.
         if self.startup.lifecycle.handles(InputKind::QuorumRequest) {
-            self.machine.clock_entries.propose_if_due(&mut self.cx, &self.log.writer, now);
+            let applied = self.machine.applier.applied();
+            self.machine.clock_entries.propose_if_due(&mut self.cx, &self.log.writer, applied, now);
         }
 
         // Handshakes reveal other clusters with this name and secret.

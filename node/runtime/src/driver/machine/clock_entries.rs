@@ -8,7 +8,7 @@ use crate::config::time::millis;
 use crate::driver::context::Context;
 use crate::driver::log::writer::LogWriter;
 use crate::state::system::Command;
-use holm_raft_core::bug;
+use holm_raft_core::{Index, bug};
 use std::time::Duration;
 
 /// The minimum number of ticks between two proposals of system commands.
@@ -23,6 +23,8 @@ pub(crate) struct ClockEntries {
     leader_since: Option<u64>,
     /// Whether the next command is due even if nothing expires.
     is_requested: bool,
+    /// The index of the previous proposal of this leadership.
+    proposed: Index,
 }
 
 impl ClockEntries {
@@ -45,9 +47,16 @@ impl ClockEntries {
     /// If this member is the leader, proposes the system command that is currently due, if
     /// any. Examples are a clock entry, whose timestamp lets keys expire in an idle cluster, and a
     /// new key for user sessions. A lost proposal is repeated later.
-    pub(crate) fn propose_if_due(&mut self, cx: &mut Context, log: &LogWriter, now: u64) {
+    pub(crate) fn propose_if_due(
+        &mut self,
+        cx: &mut Context,
+        log: &LogWriter,
+        applied: Index,
+        now: u64,
+    ) {
         if cx.raft.leader() != Some(cx.me) {
             self.leader_since = None;
+            self.proposed = Index(0);
             return;
         }
 
@@ -56,6 +65,11 @@ impl ClockEntries {
         let leader_for_ms = now.saturating_sub(*self.leader_since.get_or_insert(now));
 
         if cx.is_stopping() || log.is_disk_full() || cx.is_state_blocked() {
+            return;
+        }
+
+        // The state shows what is due only once it has the previous proposal.
+        if applied < self.proposed.min(cx.raft.status_summary().last.index) {
             return;
         }
 
@@ -79,5 +93,6 @@ impl ClockEntries {
         bug!(ClockEntriesTooRare => self.next_tick += PAUSE_TICKS);
 
         cx.propose_system(&command);
+        self.proposed = cx.raft.status_summary().last.index;
     }
 }
