@@ -471,6 +471,7 @@ impl Driver {
                 self.machine.applier.record_applied(to, bytes, receipt_bytes);
                 self.apply_committed()
             }
+
             Report::Frozen(state) => {
                 self.machine.snapshots.save(&self.cx, state);
                 Ok(())
@@ -481,6 +482,7 @@ impl Driver {
                 exporter.save(&self.cx, view);
                 Ok(())
             }
+
             Report::ReceiptMissing => {
                 let node = self.cx.config.node;
                 tracing::warn!(node, "the database depends on a snapshot that is now corrupt");

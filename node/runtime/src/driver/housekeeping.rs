@@ -220,7 +220,7 @@ impl Driver {
         }
     }
 
-    /// Removes the requests, calls, state hashes and snapshot transfers for which nobody waits.
+    /// Removes abandoned requests, calls, state hashes and snapshot transfers.
     fn expire_abandoned(&mut self, now: u64) {
         let elapsed_ticks = self.cx.ticks() - self.housekeeping.expired_at;
         if elapsed_ticks >= EXPIRY_TICKS {

@@ -260,11 +260,13 @@ impl Startup {
                 cx.raft.step(Input::Form(configuration));
                 self.observe_core(cx);
             }
+
             Action::Restore(founders) => {
                 let origin = self.restoration.choose_origin(cx, founders)?;
                 self.restoration.install(cx, &machine.snapshots, origin);
             }
             Action::Install(origin) => self.restoration.install(cx, &machine.snapshots, origin),
+
             Action::RecordCaller(_) if self.known_cluster.is_some() => {}
             Action::RecordCaller(caller) => {
                 self.known_cluster = Some(caller);

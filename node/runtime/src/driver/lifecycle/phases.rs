@@ -192,7 +192,12 @@ impl Lifecycle {
         match event {
             _ if !self.handles(InputKind::Formation) => {}
             Event::Tick(observations) => return self.on_tick(setup, now, observations),
-            Event::Call(from) => self.listener.on_call(from, now.millis),
+            Event::Call(from) => {
+                // An unlisted caller takes precedence, because it needs a marker.
+                let unlisted =
+                    self.listener.caller().filter(|id| setup.topology.member(id.0).is_none());
+                self.listener.on_call(unlisted.unwrap_or(from), now.millis);
+            }
             Event::FormedPeer => self.listener.on_formed_peer(),
             Event::Announced(announcement) => self.formation.record(announcement, now.ticks),
             Event::Formed(configuration) => {
@@ -200,7 +205,7 @@ impl Lifecycle {
                 return Ok(applies.then_some(Action::Form(configuration)));
             }
             Event::Restored(from, origin) => return self.on_restored(setup, from, origin),
-            Event::FormedWithoutUs(from) => self.give_up(setup, from)?,
+            Event::FormedWithoutUs(from) => self.abort_formation(setup, from)?,
         }
         Ok(None)
     }
@@ -245,7 +250,7 @@ impl Lifecycle {
                 self.phase = Phase::Listening;
                 return Ok(Some(Action::RecordCaller(caller)));
             }
-            return self.give_up(setup, caller).map(|()| None);
+            return self.abort_formation(setup, caller).map(|()| None);
         }
 
         let listens = caller.is_some() || matches!(self.intent, Intent::Form { listens: true, .. });
@@ -293,7 +298,7 @@ impl Lifecycle {
     }
 
     /// Ends the formation, because `peer` has a cluster without this member.
-    fn give_up(&mut self, setup: &Setup<'_>, peer: NodeId) -> Result<(), Stop> {
+    fn abort_formation(&mut self, setup: &Setup<'_>, peer: NodeId) -> Result<(), Stop> {
         if self.may_join() {
             self.leave_formation(Phase::Joining);
             return Ok(());

@@ -123,7 +123,7 @@ impl Restoration {
         Ok(Some(snapshots.adopt_first()))
     }
 
-    /// Gives up any staged backup until the next start, because a cluster exists already.
+    /// Ignores any staged backup until the next start, because a cluster exists already.
     pub(super) fn abandon(&mut self, cx: &Context) {
         if self.staged.take().is_some() {
             warn_of_unused_backup(cx.config.node);

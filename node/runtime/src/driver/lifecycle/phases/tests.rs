@@ -78,10 +78,10 @@ impl Model {
         let instructions = self.instructions[at];
         let machine = &mut state.machines[at];
 
-        // A member that has given up must remember the call, unless the operator overrules that.
-        let has_given_up =
+        // A member that has aborted must remember the call, unless the operator overrules that.
+        let has_aborted =
             machine.lifecycle.as_ref().is_none_or(|lifecycle| lifecycle.phase == Phase::Joining);
-        machine.was_called &= has_given_up && instructions.mode != StartMode::Bootstrap;
+        machine.was_called &= has_aborted && instructions.mode != StartMode::Bootstrap;
         machine.installing = None;
         machine.lifecycle =
             Some(Lifecycle::new(Intent::new(instructions, &setup, machine.marker), true));
