@@ -17,7 +17,7 @@ const SAMPLES: usize = 5;
 /// The time for which a single slow sync counts, unless another sync completes. It bridges the
 /// first syncs of a slow period, until the median has risen.
 const LATEST_SAMPLE_MILLIS: u64 = 2_000;
-/// The time without a write after which all samples are forgotten, as they are at a restart.
+/// The time without a write after which the samples expire.
 const EXPIRY_MILLIS: u64 = 30_000;
 /// The syncs for which a step of the protocol allows. An election takes up to three: the
 /// candidate's vote, a voter's sync in progress, and that voter's vote.
@@ -33,6 +33,8 @@ pub(crate) struct Disk {
     /// The durations of the recent syncs, newest first.
     samples: [u32; SAMPLES],
     median_ticks: u32,
+    /// Whether the samples are too old to count, until the next sync confirms them.
+    has_expired: bool,
     ticks_since_sync: u32,
     tick_length: TickLength,
     /// The time since this member entered its term, until the term has a leader.
@@ -78,6 +80,11 @@ impl Disk {
         self.samples[0] = self.sync_ticks_of(age_ticks);
         self.ticks_since_sync = 0;
 
+        // One fast sync disproves expired samples.
+        if core::mem::take(&mut self.has_expired) {
+            self.samples = self.samples.map(|ticks| ticks.min(self.samples[0]));
+        }
+
         let mut sorted = self.samples;
         sorted.sort_unstable();
         self.median_ticks = sorted[SAMPLES / 2];
@@ -87,6 +94,10 @@ impl Disk {
     /// stalled, and the sync of that write begins only now.
     pub(crate) const fn on_prepared(&mut self) {
         self.ticks_since_sync = 0;
+    }
+
+    const fn usual_ticks(&self) -> u32 {
+        if self.has_expired { 0 } else { self.median_ticks }
     }
 
     /// Returns a write's age without the time for which it waited behind the previous sync.
@@ -146,10 +157,7 @@ impl Raft {
 
         // An idle member would never learn that its disk has recovered.
         let is_outdated = self.core.config.millis(disk.ticks_since_sync) >= EXPIRY_MILLIS;
-        if is_outdated && !self.core.writes.has_issued_write() {
-            disk.samples = [0; SAMPLES];
-            disk.median_ticks = 0;
-        }
+        disk.has_expired |= is_outdated && !self.core.writes.has_issued_write();
     }
 }
 
@@ -189,8 +197,9 @@ impl Core {
         let scaled = configured * u64::from(self.timeouts.measured_ticks())
             / u64::from(self.config.election_ticks);
 
+        // Expired samples count here, or each rare write to a slow disk would be a stall.
         let for_links = u32::try_from(scaled).unwrap_or(u32::MAX);
-        for_links.max(self.allowance_ticks(self.usual_sync_millis()))
+        for_links.max(self.allowance_ticks(self.config.millis(self.disk.median_ticks)))
     }
 
     /// Returns the duration of the sync in progress, or 0 if there is none.
@@ -199,7 +208,7 @@ impl Core {
     }
 
     pub(super) fn usual_sync_millis(&self) -> u64 {
-        self.config.millis(self.disk.median_ticks)
+        self.config.millis(self.disk.usual_ticks())
     }
 
     /// Returns the time that this member's next sync is expected to take. Unlike the usual time, it
@@ -212,7 +221,7 @@ impl Core {
         let disk = &self.disk;
         let is_recent = self.config.millis(disk.ticks_since_sync) < LATEST_SAMPLE_MILLIS;
         let latest_ticks = if is_recent { disk.samples[0] } else { 0 };
-        self.config.millis(disk.median_ticks.max(latest_ticks).max(self.pending_sync_ticks()))
+        self.config.millis(disk.usual_ticks().max(latest_ticks).max(self.pending_sync_ticks()))
     }
 
     /// Returns the expected sync time of any member. A peer that announces none is assumed to have

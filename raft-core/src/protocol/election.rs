@@ -161,7 +161,7 @@ impl Raft {
     fn grants_pre_vote(&self, candidate: MemberId, last: EntryId) -> bool {
         bug!(PriorityAffectsVote => if self.core.outranks(candidate) { return false });
 
-        // The vote would never leave, and each lost election would abort those of the others.
+        // A stalled disk can't persist the vote, and each lost election would abort the others.
         if self.is_disk_stalled() {
             return false;
         }

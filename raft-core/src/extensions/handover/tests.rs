@@ -227,4 +227,13 @@ fn idle_member_forgets_its_sync_time() {
     assert!(cluster.raft(2).sync_millis() >= 500);
     cluster.run(10_000);
     assert_eq!(cluster.raft(2).sync_millis(), 0);
+
+    // A single write confirms the old time, or replaces it.
+    for (sync_millis, is_slow) in [(500, true), (0, false)] {
+        cluster.sync_millis.insert(2, sync_millis);
+        cluster.propose(1);
+        cluster.run(1_000);
+        assert_eq!(cluster.raft(2).sync_millis() > 100, is_slow);
+        cluster.run(35_000);
+    }
 }
