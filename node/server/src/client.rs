@@ -59,7 +59,8 @@ pub struct Access {
 pub struct ClientRequest {
     /// GET, POST, PUT or DELETE.
     pub method: Method,
-    /// The percent-encoded path and the query. The client appends `timeout_ms`.
+    /// The percent-encoded path and the query. The client appends `timeout_ms`, unless the query
+    /// begins with it.
     pub path: String,
     /// The `Idempotency-Key`, if any.
     pub key: Option<String>,
@@ -242,7 +243,9 @@ impl Client {
         }
 
         let mut uri = format!("{}{}", endpoint.url(), request.path);
-        if let Some(timeout) = server_timeout.into() {
+        if let Some(timeout) = server_timeout.into()
+            && !request.path.contains("?timeout_ms=")
+        {
             let separator = if request.path.contains('?') { '&' } else { '?' };
             uri += &format!("{separator}timeout_ms={}", timeout.as_millis().max(1));
         }

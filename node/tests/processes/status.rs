@@ -56,6 +56,7 @@ fn healthy_start_matches_golden_shape() {
     let healthy = poll(report, is_healthy);
     assert_eq!(healthy.lines().count(), 6, "{healthy}");
     poll(|| cluster.holm(1, "status --healthy").run().code, |code| *code == 0);
+    poll(|| cluster.holm(1, "status --output json").ok(), |json| json.contains("\"healthy\""));
 
     cluster.kill(3);
     let is_degraded = |text: &String| {

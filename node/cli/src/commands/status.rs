@@ -16,7 +16,7 @@ use clap::Args;
 use holm_runtime::cluster::diagnosis::Verdict;
 use serde_json::{Value, json};
 use std::time::SystemTime;
-use survey::Surveyor;
+use survey::{Pace, Surveyor};
 use text::Detail;
 pub(super) use text::describe_witness;
 
@@ -55,7 +55,9 @@ pub(super) async fn run(client_args: &ClientArgs, args: &StatusArgs) -> Result<(
         return check_ready(client_args).await;
     }
 
-    let mut surveyor = Surveyor::new(client_args)?;
+    let needs_verdict = args.healthy || matches!(args.output, Output::Table);
+    let pace = if needs_verdict { Pace::Thorough } else { Pace::Quick };
+    let mut surveyor = Surveyor::new(client_args, pace)?;
     if args.cluster {
         surveyor.ask_cluster().await?;
     } else {
@@ -63,8 +65,7 @@ pub(super) async fn run(client_args: &ClientArgs, args: &StatusArgs) -> Result<(
     }
     surveyor.complete().await;
 
-    // A script that polls the JSON must not wait for transient problems to pass.
-    if args.healthy || matches!(args.output, Output::Table) {
+    if pace == Pace::Thorough {
         surveyor.settle().await;
     }
 

@@ -32,7 +32,7 @@ pub struct ClusterDescription {
 }
 
 impl ClusterDescription {
-    /// States the number of restores and recoveries. A cluster has more than the one it replaces.
+    /// States the number of restores and recoveries. Each adds one to that of its source.
     fn describe_recoveries(&self) -> Option<String> {
         let epoch = Epoch(u64::from_str_radix(self.id.as_ref()?, 16).ok()?);
         Some(match recovery_count(epoch) {

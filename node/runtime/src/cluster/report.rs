@@ -21,8 +21,8 @@ use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 /// All that a member reports about itself. Returned by [`Node::report`](crate::Node::report).
 ///
-/// A field is empty if the member's version does not report it. The report of a peer ends with
-/// `reload_error`.
+/// A field is empty if the member's version does not report it. A peer's report lacks the fields
+/// after `reload_error`.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 #[non_exhaustive]

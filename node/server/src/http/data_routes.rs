@@ -2,8 +2,9 @@
 //! empty storage. Its store is empty, so any response from the store would be wrong.
 
 use super::Context;
+use super::input::Query;
 use crate::web::response::Problem;
-use axum::http::Method;
+use axum::http::{Method, Uri};
 use holm_runtime::cluster::status::{Role, Status};
 use holm_runtime::handle::Handle;
 use std::time::Duration;
@@ -19,7 +20,12 @@ const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Fails if the request needs the cluster's state, and this member has none. `route` is the route
 /// pattern.
-pub(super) async fn check(app: &Context, method: &Method, route: &str) -> Result<(), Problem> {
+pub(super) async fn check(
+    app: &Context,
+    method: &Method,
+    uri: &Uri,
+    route: &str,
+) -> Result<(), Problem> {
     let node = &app.node;
     if !route.starts_with("/v1/") || (method.is_safe() && MONITORING_ROUTES.contains(&route)) {
         return Ok(());
@@ -29,7 +35,7 @@ pub(super) async fn check(app: &Context, method: &Method, route: &str) -> Result
     }
 
     // The box keeps the timer out of the future of every request.
-    if node.with_status(has_state) || Box::pin(wait_for_formation(node)).await {
+    if node.with_status(has_state) || Box::pin(wait_for_formation(node, method, uri)).await {
         return Ok(());
     }
 
@@ -44,21 +50,26 @@ const fn has_state(status: &Status) -> bool {
     status.commit > 0
 }
 
-/// Waits while the state is about to arrive, and returns whether it has. A script may send its
-/// first request as soon as it has started all members.
-async fn wait_for_formation(node: &Handle) -> bool {
-    let time_limit = |status: &Status| {
-        let all_connected = status.members.iter().all(|member| member.route().is_connected());
-        match status.role() {
-            Role::Waiting | Role::Repairing | Role::Stopped => Duration::ZERO,
-            _ if all_connected || status.leader.is_some() => FORMATION_TIME,
-            _ => CONNECT_TIME,
-        }
+/// Waits while the state is about to arrive, and returns whether the request may proceed. A script
+/// may send its first request as soon as it has started all members.
+async fn wait_for_formation(node: &Handle, method: &Method, uri: &Uri) -> bool {
+    let timeout =
+        Query::parse_known(uri.query(), &["timeout_ms"]).and_then(|query| query.timeout());
+    let timeout = timeout.ok().flatten().unwrap_or(Duration::MAX);
+    let is_imminent = |status: &Status| {
+        status.leader.is_some() || status.members.iter().all(|member| member.route().is_connected())
     };
 
     let started_at = Instant::now();
     while !node.with_status(has_state) {
-        if started_at.elapsed() >= node.with_status(time_limit) {
+        let limit = match node.with_status(Status::role) {
+            Role::Waiting | Role::Repairing | Role::Stopped => return false,
+            _ if !node.with_status(is_imminent) => CONNECT_TIME,
+            // A write waits for a leader by itself, within its own timeout.
+            _ if !method.is_safe() => return true,
+            _ => FORMATION_TIME,
+        };
+        if started_at.elapsed() >= limit.min(timeout) {
             return false;
         }
         sleep(POLL_INTERVAL).await;

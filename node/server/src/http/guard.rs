@@ -43,7 +43,7 @@ pub(super) async fn guarded<'a, F: Future<Output = Result<Response, Problem>>>(
     let mut token = TokenWatch::start(&app.gate, &headers, operation.access);
     let grant = app.gate.admit(request, &mut headers, operation)?;
     if let Some(route) = route {
-        data_routes::check(app, request.method(), route).await?;
+        data_routes::check(app, request.method(), request.uri(), route).await?;
     }
 
     // Reject a write if the cluster's idempotency table has no space for this client's key.

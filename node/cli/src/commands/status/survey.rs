@@ -12,7 +12,7 @@ use holm_runtime::cluster::error_cause::MemberCause;
 use holm_runtime::cluster::members::Members;
 use holm_runtime::cluster::report::{ClusterReport, MemberReport};
 use holm_runtime::cluster::status::{Role, Status};
-use holm_server::http::COLLECTOR_FIELDS;
+use holm_server::http::{COLLECTOR_FIELDS, TIMEOUT_MS_MAX};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
@@ -27,22 +27,35 @@ const SETTLE_TIMEOUT: Duration = Duration::from_secs(2);
 const FORMATION_TIMEOUT: Duration = Duration::from_secs(5);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
+/// A quick survey waits this long for a member, or for that many round trips if they take longer.
+const QUICK_WAIT_MS: u64 = 400;
+const QUICK_ROUND_TRIPS: u64 = 3;
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Pace {
+    /// For a script that polls the JSON, and may have a short time limit.
+    Quick,
+    /// Waits for silent members, and for transient problems to pass.
+    Thorough,
+}
+
 /// Fills a [`Survey`] through the HTTP API of any release.
 pub(super) struct Surveyor<'a> {
     client_args: &'a ClientArgs,
+    pace: Pace,
     pub(super) survey: Survey,
     /// The first response of each endpoint or member, with any fields that this version lacks.
     pub(super) responses: Vec<Value>,
 }
 
 impl<'a> Surveyor<'a> {
-    pub(super) fn new(client_args: &'a ClientArgs) -> Result<Self, Failure> {
+    pub(super) fn new(client_args: &'a ClientArgs, pace: Pace) -> Result<Self, Failure> {
         // An unusable token or certificate is an error of the command, not of an endpoint.
         client_args.client()?;
 
         let client_certificates = client_args.certificates().to_vec();
         let survey = Survey { client_certificates, ..Survey::default() };
-        Ok(Self { client_args, survey, responses: Vec::new() })
+        Ok(Self { client_args, pace, survey, responses: Vec::new() })
     }
 
     /// Requests the reports of all endpoints concurrently, and then those of all members.
@@ -122,7 +135,7 @@ impl<'a> Surveyor<'a> {
 
     async fn fetch_cluster(&self, source: Option<&Endpoint>) -> Option<ClusterReport> {
         let mut cluster =
-            parse_cluster(&mut get_from(self.client_args, source, CLUSTER_PATH).await?)?;
+            parse_cluster(&mut get_from(self.client_args, source, &self.cluster_path()).await?)?;
 
         // An older collector drops the fields that it does not know, but an endpoint has sent them.
         for report in cluster.members.iter_mut().filter_map(|member| member.report.as_mut()) {
@@ -134,6 +147,20 @@ impl<'a> Surveyor<'a> {
             }
         }
         Some(cluster)
+    }
+
+    fn cluster_path(&self) -> String {
+        if self.pace == Pace::Thorough {
+            return CLUSTER_PATH.into();
+        }
+
+        // The collector waits for its peers for half of the timeout.
+        let peers = self.survey.reports().flat_map(|report| &report.timeouts.peers);
+        let round_trip_ms = peers.map(|peer| peer.round_trip_ms).max().unwrap_or(0);
+        let wait_ms = round_trip_ms
+            .saturating_mul(QUICK_ROUND_TRIPS)
+            .clamp(QUICK_WAIT_MS, TIMEOUT_MS_MAX / 2);
+        format!("{CLUSTER_PATH}?timeout_ms={}", 2 * wait_ms)
     }
 
     /// Iterates over the endpoints that have responded with the first one's cluster name.

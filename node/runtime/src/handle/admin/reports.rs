@@ -113,7 +113,17 @@ impl Handle {
         let own = self.report();
         let peers =
             own.status.members.iter().map(|member| member.node).filter(|id| *id != self.id());
-        let request = |id| async move { MemberResponse::new(id, self.peer_report(id, wait).await) };
+        let request = |id| async move {
+            match self.peer_report(id, wait).await {
+                // A witness is not trusted, and must not replace another member's report.
+                Ok(report)
+                    if report.status.node != id || report.status.cluster != self.system.name() =>
+                {
+                    MemberResponse::new(id, Err("its report names another member".into()))
+                }
+                result => MemberResponse::new(id, result),
+            }
+        };
         let requests: Vec<_> = peers.map(request).collect();
 
         let node = self.with_request_timeout(wait);

@@ -15,7 +15,7 @@ use crate::web::response::{Problem, json_response};
 use axum::Extension;
 use axum::extract::{RawQuery, Request, State};
 use axum::http::header::CONTENT_TYPE;
-use axum::http::{Method, StatusCode};
+use axum::http::{HeaderMap, Method, StatusCode};
 use axum::response::{IntoResponse, Response};
 use holm_runtime::StateProblem;
 use holm_runtime::cluster::diagnosis::{Diagnosis, ProblemCode};
@@ -246,16 +246,24 @@ pub(crate) async fn ready_without_details(
 
 /// Handles `GET /metrics`: renders all metrics in the Prometheus text format.
 pub(crate) async fn metrics(
+    headers: HeaderMap,
     State(app): State<App>,
     RawQuery(query): RawQuery,
 ) -> Result<Response, Problem> {
     let timeout = Query::parse(query.as_deref(), PARAMS)?.timeout()?;
+    let timeout = timeout.or_else(|| scrape_timeout(&headers));
     app.node.refresh_status().await;
 
     let (couriers, diagnosis) =
         tokio::join!(read_couriers(&app), diagnose_for_metrics(&app, timeout));
     let text = app.render_metrics(&couriers, diagnosis.as_ref());
     Ok(([(CONTENT_TYPE, "text/plain; version=0.0.4; charset=utf-8")], text).into_response())
+}
+
+/// Returns the time after which Prometheus would discard the scrape.
+fn scrape_timeout(headers: &HeaderMap) -> Option<Duration> {
+    let seconds = headers.get("x-prometheus-scrape-timeout-seconds")?.to_str().ok()?;
+    Duration::try_from_secs_f64(seconds.parse().ok()?).ok()
 }
 
 /// Reads the couriers (links to remote clusters) from the state machine. If that is busy or
@@ -357,7 +365,9 @@ impl StartupRoutes {
             Some("/v1/cluster") => {
                 let report = ClusterReport::from(MemberReport::from(status.clone()));
                 let diagnosis = report.diagnose(SystemTime::now());
-                json_response(StatusCode::OK, &cluster_body(&report, &diagnosis, &grant))
+                let mut body = cluster_body(&report, &diagnosis, &grant);
+                body["members"][0]["page"] = Value::Null;
+                json_response(StatusCode::OK, &body)
             }
             _ if status.role() == status::Role::Starting => {
                 starting_error(status.node).into_response()

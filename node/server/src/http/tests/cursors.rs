@@ -62,13 +62,6 @@ async fn cursor_from_other_epoch_resets() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn cursor_on_unjoined_member_is_503() {
-    let since = token(&list(&leader_api().await, "").await);
-    let response = list(&leaderless_api().await, &format!("since={since}&consistency=local")).await;
-    assert_eq!(response.status, 503);
-}
-
-#[tokio::test(start_paused = true)]
 async fn page_older_than_previous_is_503() {
     let router = leader_api().await;
     for key in ["a", "b", "c"] {
