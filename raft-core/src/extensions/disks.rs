@@ -283,11 +283,17 @@ impl Core {
 
     /// Returns the ticks that an election allows for voters outside the fastest quorum, whose
     /// members may refuse or ignore the request. That is rare, so the time begins at one election
-    /// timeout, and doubles with each failed election until the slowest working disk fits.
+    /// timeout, and doubles with each failed election until the slowest disk fits.
     fn slow_vote_ticks(&self) -> u32 {
         bug!(ElectionIgnoresSlowVoters => return 0);
         let voters = self.configuration().voters().map(|voter| voter.id.node);
-        let slowest_ticks = voters.map(|voter| self.disk_allowance_ticks(voter)).max().unwrap_or(0);
+
+        // A voter that repairs its log announces a problem, but it votes, and may be needed.
+        let allowed_ticks = |voter| match self.disk.failed_elections {
+            0 => self.disk_allowance_ticks(voter),
+            _ => self.allowance_ticks(self.sync_millis_of(voter)),
+        };
+        let slowest_ticks = voters.map(allowed_ticks).max().unwrap_or(0);
 
         let factor = 2_u32.saturating_pow(self.disk.failed_elections);
         slowest_ticks.min(self.timeouts.effective_ticks().saturating_mul(factor))
