@@ -195,8 +195,12 @@ async fn compare_with_restart(nemesis: &Nemesis) {
     let members: Vec<_> = configured(&nemesis.members).filter(has_disk).collect();
 
     wait_until_idle(nemesis).await;
+    let earlier: Vec<_> = members.iter().map(|member| Inventory::take(member)).collect();
     wait_for_compaction(nemesis).await;
-    let inventories: Vec<_> = members.iter().map(|member| Inventory::take(member)).collect();
+    let pairs = members.iter().zip(&earlier);
+    let inventories: Vec<_> =
+        pairs.map(|(member, earlier)| Inventory::take(member).without_new_tasks(earlier)).collect();
+
     for member in &members {
         member.leave_alone();
         member.kill();

@@ -325,7 +325,16 @@ const JOIN_TIMEOUT: Duration = Duration::from_secs(2);
 /// its node, because it has no invitation or has been admitted.
 pub(crate) async fn try_join(state: &MemberState, env: &Environment) -> bool {
     let invitation = state.invitation.lock().expect("lock is not poisoned").clone();
-    let Some(Invitation { ticket, addresses, issued_at_index }) = invitation else { return true };
+    let Some(Invitation { ticket, mut addresses, issued_at_index }) = invitation else {
+        return true;
+    };
+
+    // An operator names members of the ticket's cluster. A separate one rightly refuses it.
+    for member in
+        state.plan().layout().members.iter().filter(|member| separate::node(member.id).is_some())
+    {
+        addresses.retain(|address| member.address.as_ref() != Some(address));
+    }
 
     let mut config = state.join_config();
     let result = join(&mut config, env, &ticket, &addresses, JOIN_TIMEOUT).await;

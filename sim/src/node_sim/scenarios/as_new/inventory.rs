@@ -39,6 +39,14 @@ impl Inventory {
         }
     }
 
+    /// Discounts the tasks that had not begun at an `earlier` time, such as a periodic query.
+    pub(super) fn without_new_tasks(mut self, earlier: &Self) -> Self {
+        for (kind, count) in self.counts.iter_mut().filter(|(kind, _)| kind.starts_with("tasks")) {
+            *count = earlier.counts.get(kind).copied().unwrap_or(0).min(*count);
+        }
+        self
+    }
+
     /// Describes segments of the log that only the member's restart has removed.
     pub(super) fn find_excess_segments(&self, restarted: &Member) -> Option<String> {
         let Self { member, segments: before, .. } = *self;
