@@ -217,9 +217,11 @@ impl Startup {
             return;
         }
 
-        let (index, configuration) = cx.newest_configuration();
+        let configuration = cx.raft.configuration();
+        let (index, oldest) = cx.raft.configuration_at(Index(1));
+        let first = (index == Index(1)).then_some(oldest);
         if let Some(response) =
-            formation::respond(announcement, index, configuration, self.restoration.origin())
+            formation::respond(announcement, configuration, first, self.restoration.origin())
         {
             cx.send_control(announcement.member.node, &response);
         }

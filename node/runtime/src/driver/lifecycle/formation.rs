@@ -23,7 +23,7 @@ use crate::cluster::members::StorageKind;
 use crate::cluster::origin::{Fingerprint, Origin};
 use crate::cluster::topology::{self, Topology};
 use crate::config::stop::Stop;
-use holm_raft_core::{Configuration, Index, Member, MemberId, NodeId, bug, quorum};
+use holm_raft_core::{Configuration, Member, MemberId, NodeId, bug, quorum};
 use std::collections::BTreeMap;
 
 /// The number of ticks between two `ControlMessage::Ready` announcements.
@@ -253,12 +253,13 @@ pub(super) fn first_configuration(founders: Founders) -> Configuration {
     mark_witness(Configuration::new(founders.into_iter().map(member)))
 }
 
-/// Returns the response to `announcement` of a member that has the `configuration` of log `index`.
+/// Returns the response to `announcement` of a member whose newest configuration is
+/// `configuration`. `first` is the one at index 1, unless a snapshot has replaced that.
 /// `origin` is the beginning of its cluster, if that was restored from a staged backup.
 pub(super) fn respond(
     announcement: Announcement,
-    index: Index,
     configuration: &Configuration,
+    first: Option<&Configuration>,
     origin: Option<&Origin>,
 ) -> Option<ControlMessage> {
     // Only the founders may start from the backup, and only until the next disaster recovery.
@@ -269,9 +270,9 @@ pub(super) fn respond(
 
     match (announcement.backup, origin.filter(applies)) {
         (Some(_), Some(origin)) => Some(ControlMessage::Restored(Box::new(origin.clone()))),
-        // A voter that has missed a later configuration gets the log from a leader.
+        // A founder votes only once it has a configuration, and a leader may need that vote.
         (None, _) if configuration.is_voter(announcement.member) => {
-            (index == Index(1)).then(|| ControlMessage::Formed(configuration.clone()))
+            first.cloned().map(ControlMessage::Formed)
         }
         _ => Some(ControlMessage::FormedWithoutYou),
     }

@@ -179,11 +179,12 @@ impl Model {
         let meta =
             SnapshotMeta { last, configuration: configuration.clone(), ..SnapshotMeta::default() };
         let origin = self.instructions[to].backup.map(|fingerprint| Origin { fingerprint, meta });
-        let event = match respond(announcement, Index(1), &configuration, origin.as_ref()) {
-            Some(ControlMessage::Formed(configuration)) => Event::Formed(configuration),
-            Some(ControlMessage::Restored(origin)) => Event::Restored(node(to), *origin),
-            _ => Event::FormedWithoutUs(node(to)),
-        };
+        let event =
+            match respond(announcement, &configuration, Some(&configuration), origin.as_ref()) {
+                Some(ControlMessage::Formed(configuration)) => Event::Formed(configuration),
+                Some(ControlMessage::Restored(origin)) => Event::Restored(node(to), *origin),
+                _ => Event::FormedWithoutUs(node(to)),
+            };
         self.step(state, from, LATER, event);
     }
 
