@@ -181,7 +181,13 @@ impl SlotWriter {
             self.file.as_ref().expect("just written").sync()?;
             disk.sync_directory()
         };
-        write().map_err(Error::io("writing", FILE_NAME))
+        let result = write();
+
+        // A failed sync may drop the cached page, and with it the only copy of a vote.
+        if result.is_err() {
+            let _ = self.write_sync_point(disk, point);
+        }
+        result.map_err(Error::io("writing", FILE_NAME))
     }
 
     /// Makes the next write open the file again, and so notice a new hard link.
