@@ -12,6 +12,7 @@ const LONG_FAULTS_ONE_IN: u64 = 64;
 const PARTIAL_PARTITION_ONE_IN: u64 = 16;
 const PARTIAL_PARTITION_WITH_WITNESS_ONE_IN: u64 = 4;
 const DROPPED_ENTRIES_ONE_IN: u64 = 16;
+const LOST_ACKNOWLEDGEMENTS_ONE_IN: u64 = 8;
 const BENCHMARK_ONE_IN: u64 = 24;
 
 const BENCHMARK_CLIENTS: u64 = 24;
@@ -53,6 +54,10 @@ impl Plan {
 
         if random.one_in(BENCHMARK_ONE_IN) {
             self.add_benchmark();
+        }
+
+        if self.witness().is_some() && random.one_in(LOST_ACKNOWLEDGEMENTS_ONE_IN) {
+            stuck_leaders::add_lost_acknowledgements(&mut self, random);
         }
 
         self.steps.sort();

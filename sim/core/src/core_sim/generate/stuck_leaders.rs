@@ -3,10 +3,13 @@
 
 use crate::common::random::Random;
 use crate::common::schedule::step::{LEADER, Naming};
+use crate::common::units::SECOND;
 use crate::core_sim::schedule::{Action, Class, Link, Plan, Step};
 
 const FULL_DISK_ONE_IN: u64 = 3;
 const SPARED_LINK_ONE_IN: u64 = 5;
+/// The time for a cluster to recover from earlier faults, or to activate its witness.
+const SETTLING_TIME: u64 = 2 * SECOND;
 
 /// Leaves the leader connected to a bare quorum, in which as many disks fail as the others can
 /// spare. The last voter, which is the witness if there is one, is the bridge between both.
@@ -32,6 +35,27 @@ pub(super) fn add_partial_partition(plan: &mut Plan, random: &mut Random) {
         }
     }
 
+    append_outage(plan, faults, random);
+}
+
+/// Stalls a leader that does not know that its follower has caught up with the witness.
+pub(super) fn add_lost_acknowledgements(plan: &mut Plan, random: &mut Random) {
+    let follower = LEADER + 1;
+    let time = plan.settings.faults_end + SETTLING_TIME;
+    plan.settings.faults_end = time + SETTLING_TIME;
+
+    // The witness acknowledges an entry that still waits for the follower's disk.
+    let stall = Action::Stall { member: follower, lasting: SETTLING_TIME };
+    let write = Action::AddTo { client: 1, key: 0, value: 1, at: LEADER };
+    for action in [stall, write] {
+        plan.steps.push((time, Step { naming: Naming::ByRole, ..action.into() }));
+    }
+
+    let faults = vec![
+        Action::NoRelay { lasting: 0 },
+        Action::Cut { from: follower, to: LEADER, lasting: 0 },
+        Action::Stall { member: LEADER, lasting: 0 },
+    ];
     append_outage(plan, faults, random);
 }
 
