@@ -199,6 +199,7 @@ impl Lifecycle {
                 self.listener.on_call(unlisted.unwrap_or(from), now.millis);
             }
             Event::FormedPeer => self.listener.on_formed_peer(),
+
             Event::Announced(announcement) => self.formation.record(announcement, now.ticks),
             Event::Formed(configuration) => {
                 let applies = self.backup().is_none() && configuration.is_voter(setup.me);
