@@ -44,10 +44,7 @@ fn node_sweep_passes_and_is_deterministic() {
         assert_eq!(line["seed"].as_u64(), u64::try_from(seed).ok());
         assert_eq!(line["coverage"]["world"], "node");
         assert_eq!(line["violation"], Value::Null);
-
-        // A run ends without a count if its faults leave only the witness up to date.
-        let has_ended_early = line["coverage"]["others"]["excuse: OnlyWitnessUpToDate"].is_u64();
-        assert!(line["answered"].as_u64() > Some(0) || has_ended_early, "{line}");
+        assert!(line["answered"].as_u64() > Some(0), "{line}");
     }
     for seed in ["0", "7"] {
         // Another process must get the same result.

@@ -161,8 +161,10 @@ async fn simulate(plan: &Plan) {
         findings::until_violation(run_scenario(&nemesis)).await;
     }
 
-    // The store's workload and the scenarios count their own operations.
-    if !uses_store() && plan.is_mixed() {
+    // The scenarios count their own operations.
+    if plan.is_mixed() && uses_store() {
+        workloads::store::record_counts();
+    } else if plan.is_mixed() {
         let (started, completed) = observations.history.borrow().counts();
         Findings::with(|findings| findings.operations = OperationCounts { started, completed });
     }

@@ -410,11 +410,14 @@ impl NodeClient {
     }
 }
 
+/// Adds the numbers of requests to the findings, however the run has ended.
+pub(crate) fn record_counts() {
+    Findings::with(|findings| findings.operations = Checker::with(|checker| checker.requests));
+}
+
 /// Checks at the end of a run that a key expires in the idle cluster, and that every member then
 /// has the model's state.
 pub(super) async fn check_at_end(members: &[Member]) {
-    Findings::with(|findings| findings.operations = Checker::with(|checker| checker.requests));
-
     let nodes: Vec<Node<Store>> = configured(members).filter_map(Member::running_store).collect();
     if let Some(writer) = nodes.first()
         && let Some(watcher) = nodes.last()
