@@ -119,6 +119,7 @@ excuses! {
     OutdatedReturn: "docs/reference/compatibility.md",
         "A voter that returns just as the feature's first entry is being applied may instead stop";
     UnseenFounder: "docs/reference/library.md", "That founder stops if its build is too old.";
+    AwaitsBackup: "docs/reference/limits.md", "votes only once the first leader has sent it the backup";
     LateCall: "node/runtime/src/driver/lifecycle/listening.rs", "reports a cluster that calls too late";
     UnnamedBackup: "docs/reference/library.md",
         "The first program that loads such data claims the storage.";

@@ -5,6 +5,7 @@
 use super::{Nemesis, Planned};
 use crate::common::excuse::Excuse;
 use crate::node_sim::context::cluster::leader;
+use crate::node_sim::context::conditions::is_witness;
 use crate::node_sim::context::configurations;
 use crate::node_sim::context::configurations::{Configuration, ConfiguredMember};
 use crate::node_sim::context::findings::{count_event, ensure, has_violation, trace_note};
@@ -176,6 +177,12 @@ impl Nemesis {
         })
     }
 
+    /// Returns whether a founder of a restored cluster still needs a leader to send it the backup.
+    fn awaits_backup(&self, node: u64) -> bool {
+        let stages_nothing = self.plan.is_in_memory(node) || is_witness(node);
+        stages_nothing && self.plan.has_action("restore") && !configurations::is_in_log(node, node)
+    }
+
     /// Returns whether a fault may destroy this member's log: the member's current incarnation is
     /// in the committed configuration, and the other members keep a healthy majority in every
     /// configuration that may be in force. Always false during an operator action, which might
@@ -183,7 +190,9 @@ impl Nemesis {
     pub(crate) fn has_quorum_without(&self, member: &Member) -> bool {
         let configurations = configurations::in_force();
         let remains_healthy = |configured: &ConfiguredMember| {
-            configured.node != member.node && self.is_healthy(configured)
+            configured.node != member.node
+                && self.is_healthy(configured)
+                && !Excuse::AwaitsBackup.applies_if(self.awaits_backup(configured.node))
         };
 
         // A restored cluster begins with a committed configuration, at first only on its founder.
