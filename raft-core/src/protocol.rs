@@ -18,10 +18,12 @@
 //! | [`requests`] | §8 | proposals, forwarding |
 //! | [`reads`] | thesis §6.4 | ReadIndex and lease reads |
 //! | [`writes`], [`outbox`] | thesis §10.2 | asynchronous writes, and other effects |
+//! | [`idle_time`] | | the log time at which a new leader continues |
 //! | [`deadline`] | | the ticks through which an idle driver may sleep |
 
 pub(crate) mod deadline;
 pub(crate) mod election;
+mod idle_time;
 pub(crate) mod install_snapshot;
 pub(crate) mod log;
 pub(crate) mod membership;

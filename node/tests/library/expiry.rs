@@ -130,3 +130,27 @@ async fn ttl_accumulates_across_idle_restarts() {
         node.shutdown().await;
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn failover_keeps_idle_time_but_not_the_outage() {
+    let wait = |seconds| tokio::time::sleep(Duration::from_secs(seconds));
+    let cluster = Cluster::<Logins>::start(3).await;
+    let [leader, first, second] = cluster.leader_and_followers().await;
+    let logins = async || cluster[first].read(|state| state.ends.len()).await.unwrap();
+
+    // By now the leader's clock entries are a minute apart.
+    wait(60).await;
+    cluster[leader].propose(("ada".into(), Duration::from_secs(50))).await.unwrap();
+    wait(40).await;
+
+    cluster.kill(leader);
+    cluster.isolate(second);
+    wait(30).await;
+    cluster.heal();
+    cluster.leader().await;
+
+    wait(9).await;
+    assert_eq!(logins().await, 1);
+    wait(2).await;
+    assert_eq!(logins().await, 0);
+}

@@ -9,6 +9,7 @@ use crate::extensions::{
 use crate::mutation::bug;
 use crate::probe::Probe;
 use crate::protocol::election::{Candidate, PreCandidate};
+use crate::protocol::idle_time::IdleTime;
 use crate::protocol::install_snapshot::{PendingChunk, SnapshotReceiver};
 use crate::protocol::log::Log;
 use crate::protocol::membership::Membership;
@@ -82,6 +83,7 @@ pub(crate) struct Core {
     pub(crate) rng: Rng,
     /// The latest clock reading, in milliseconds.
     pub(crate) now: u64,
+    pub(crate) idle_time: IdleTime,
     /// Ticks since the role's timer was reset.
     pub(crate) elapsed_ticks: u32,
     /// The current randomized election timeout, in ticks.
@@ -149,6 +151,7 @@ impl Raft {
             preference: Preference::NEW,
             rng: Rng::new(config.seed),
             now: 0,
+            idle_time: IdleTime::default(),
             elapsed_ticks: 0,
             timeout_ticks: 0,
             ticks_since_leader: initial_ticks_since_leader(&config),
@@ -206,6 +209,11 @@ impl Raft {
             leader.elected_at = now;
         }
         self.core.now = self.core.now.max(now);
+
+        self.core.idle_time.on_clock_reading(self.core.now);
+        if self.is_leader() {
+            self.core.extend_idle_time();
+        }
     }
 
     /// Handles the completion of all writes up to `number`, which may win an election or advance
@@ -357,6 +365,7 @@ impl Raft {
 
         self.core.elapsed_ticks = 0;
         self.core.ticks_since_leader = 0;
+        self.core.extend_idle_time();
         self.core.timeouts.on_leader_contact();
     }
 

@@ -4,6 +4,7 @@
 
 use crate::extensions::{Watchdog, Witness};
 use crate::mutation::bug;
+use crate::protocol::idle_time::IdleTime;
 use crate::protocol::progress::Progress;
 use crate::protocol::quorum;
 use crate::protocol::raft::{Core, Raft, Role};
@@ -88,8 +89,7 @@ impl Raft {
     }
 
     /// Appends an entry of the current term. Only a leader may call this method. The entry's
-    /// timestamp (log time) is the log's last timestamp at the election, plus the milliseconds
-    /// since the election.
+    /// timestamp (log time) is the log time at the election, plus the milliseconds since.
     pub(crate) fn append(&mut self, kind: EntryKind, data: Bytes) -> EntryId {
         let Role::Leader(leader) = &self.role else { unreachable!("only a leader appends") };
         let leadership_millis = self.core.now - leader.elected_at;
@@ -378,12 +378,6 @@ impl Core {
         self.log.term(index) == Some(self.term)
     }
 
-    /// Returns the log time from which a new leader continues. Clocks of members are unrelated.
-    fn initial_log_time(&self) -> LogTime {
-        bug!(LogTimeOfTheLeadersClock => return LogTime(self.now));
-        self.log.last_time()
-    }
-
     /// Whether a quorum has shown signs of life since the last check. The leader is not among the
     /// followers, and always counts as active.
     fn is_quorum_active(&self, leader: &Leader) -> bool {
@@ -504,6 +498,7 @@ impl Core {
         }
 
         self.log.append(entry.id, entry.time);
+        self.idle_time = IdleTime::default();
         self.weights.append(entry.id.index, entry.weight());
     }
 

@@ -4,6 +4,7 @@
 //! snapshot.
 
 use crate::mutation::bug;
+use crate::protocol::idle_time::IdleTime;
 use crate::protocol::log::Log;
 use crate::protocol::membership::Membership;
 use crate::protocol::raft::{Core, Raft, Role};
@@ -148,6 +149,7 @@ impl Core {
     pub(crate) fn reset_to(&mut self, snapshot: &SnapshotMeta) -> LogStart {
         let start = snapshot.log_start();
         self.log.reset(start.id, start.time);
+        self.idle_time = IdleTime::default();
         self.weights = Weights::default();
 
         let mut membership = Membership::restore(snapshot, Vec::new());

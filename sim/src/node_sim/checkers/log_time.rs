@@ -2,13 +2,14 @@
 //! therefore be exact.
 //!
 //! Invariants:
-//! - A new leader continues from the time of the last entry.
+//! - A new leader continues from the time of the last entry, plus at most the time that its own
+//!   clock has measured since that entry was created.
 //! - Between two commands of a term, log time advances exactly as the leader's clock does.
-//! - While an expiry is near, an idle leader appends an entry every 200 ms or 20 ticks.
+//! - While an expiry is pending, a leader stays idle for at most its earlier time in office.
 
 use crate::node_sim::context::RunState;
 use crate::node_sim::context::findings::{ensure, now};
-use holm_raft_core::{Entry, EntryId, EntryKind, Index, StatusSummary};
+use holm_raft_core::{Entry, EntryId, EntryKind, Index, StatusSummary, Term};
 use holm_runtime::Clock;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -17,7 +18,7 @@ use std::time::Duration;
 const FOLLOWS_CLOCK: &str = "log time follows the leader's clock";
 const CLOCK_ENTRIES: &str = "an idle leader advances log time";
 
-/// An idle leader appends an entry after this time, or after [`CLOCK_ENTRY_TICKS`] if longer.
+/// A new leader may stay idle for this time, or for [`CLOCK_ENTRY_TICKS`] if longer.
 const CLOCK_ENTRY_INTERVAL: Duration = Duration::from_millis(200);
 pub(crate) const CLOCK_ENTRY_TICKS: u32 = 20;
 
@@ -26,6 +27,10 @@ struct Times {
     clocks: BTreeMap<u64, MemberClock>,
     /// The leader's clock readings before and after each append, by the last appended entry.
     appended: BTreeMap<EntryId, [u64; 2]>,
+    /// All members' clock readings at the same moments.
+    readings: BTreeMap<EntryId, BTreeMap<u64, u64>>,
+    /// Each term's leader, and the simulated time of its election.
+    elections: BTreeMap<Term, (u64, u64)>,
     /// The id and the log time of each committed entry.
     committed: BTreeMap<u64, (EntryId, u64)>,
     /// The bounds on log time minus the leader's clock that fit all commands of the latest term.
@@ -46,6 +51,21 @@ struct MemberClock {
 }
 
 impl RunState for Times {}
+
+impl Times {
+    /// Returns the time that the leader of `first`, the first entry of a term, can have measured
+    /// since the creation of the `previous` entry.
+    fn measured_between(&self, previous: EntryId, first: EntryId) -> u64 {
+        let reading_at = |entry: EntryId| {
+            let (leader, _) = self.elections.get(&first.term)?;
+            let (_, readings) = self.readings.range(entry..).next()?;
+            Some(readings.get(leader).copied().unwrap_or(0))
+        };
+        reading_at(first)
+            .zip(reading_at(previous))
+            .map_or(0, |(end, start)| end.saturating_sub(start))
+    }
+}
 
 pub(crate) fn record_start(node: u64, clock: Arc<dyn Clock>, tick: Duration) {
     Times::with(|times| times.clocks.insert(node, MemberClock { clock, tick, reading: 0 }));
@@ -69,6 +89,10 @@ pub(crate) fn record_iteration(node: u64, status: &StatusSummary, applied: Index
     }
 
     Times::with(|times| {
+        let (_, elected_micros) = *times.elections.entry(status.term).or_insert((node, now()));
+        let readings = times.clocks.iter().map(|(id, member)| (*id, member.clock.now()));
+        times.readings.entry(status.last).or_insert_with(|| readings.collect());
+
         // If the last entry is new, it was appended between the previous reading and this one.
         let MemberClock { clock, tick, reading } =
             times.clocks.get_mut(&node).expect("the member has started");
@@ -85,8 +109,10 @@ pub(crate) fn record_iteration(node: u64, status: &StatusSummary, applied: Index
         }
         let idle = Duration::from_micros(now() - times.idle_since_micros);
 
+        let tenure = Duration::from_micros(times.idle_since_micros.saturating_sub(elected_micros));
         // The clock may run 10% slow, and the leader acts at its next tick.
-        let limit = (CLOCK_ENTRY_INTERVAL * 10 / 9).max(*tick * CLOCK_ENTRY_TICKS) + *tick * 2;
+        let limit =
+            (CLOCK_ENTRY_INTERVAL * 10 / 9).max(tenure).max(*tick * CLOCK_ENTRY_TICKS) + *tick * 2;
         let is_expiry_reached =
             || times.committed.get(&applied.0).is_none_or(|(_, time)| *time >= times.due_ms);
         ensure(idle <= limit || is_expiry_reached(), CLOCK_ENTRIES, || {
@@ -100,8 +126,9 @@ pub(crate) fn record_committed(&Entry { id, time, kind, .. }: &Entry) {
     Times::with(|times| {
         // A new leader continues from the previous entry's time, with a clock of its own.
         let previous = times.committed.values().next_back();
-        if let Some((_, before)) = previous.filter(|(previous, _)| previous.term < id.term) {
-            ensure(time.0 == *before, FOLLOWS_CLOCK, || {
+        if let Some((previous, before)) = previous.filter(|(previous, _)| previous.term < id.term) {
+            let latest = before.saturating_add(times.measured_between(*previous, id));
+            ensure((*before..=latest).contains(&time.0), FOLLOWS_CLOCK, || {
                 format!("entry {id} begins its term at log time {time} ms, after {before} ms")
             });
             times.offset = None;

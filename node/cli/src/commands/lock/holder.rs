@@ -25,7 +25,7 @@ const EXIT_LOST: u8 = 123;
 
 /// The percentages of the TTL after which the claim is renewed, and the command gets SIGTERM and
 /// SIGKILL. With the tolerated clock drift, the claim can expire after 9/11 of the TTL.
-const RENEW_PERCENT: u32 = 20;
+const RENEW_PERCENT: u32 = 25;
 const TERMINATE_PERCENT: u32 = 60;
 const KILL_PERCENT: u32 = 75;
 /// The interval between a waiter's reads, and between failed renewals.

@@ -23,8 +23,8 @@ pub(crate) struct ClockEntries {
     leader_since: Option<u64>,
     /// Whether the next command is due even if nothing expires.
     is_requested: bool,
-    /// The index of the previous proposal of this leadership.
-    proposed: Index,
+    /// The last index of the log at the time when the next command became due.
+    due_behind: Option<Index>,
 }
 
 impl ClockEntries {
@@ -56,7 +56,7 @@ impl ClockEntries {
     ) {
         if cx.raft.leader() != Some(cx.me) {
             self.leader_since = None;
-            self.proposed = Index(0);
+            self.due_behind = None;
             return;
         }
 
@@ -68,13 +68,15 @@ impl ClockEntries {
             return;
         }
 
-        // The state shows what is due only once it has the previous proposal.
-        if applied < self.proposed.min(cx.raft.status_summary().last.index) {
+        if self
+            .due_behind
+            .is_some_and(|index| applied < index.min(cx.raft.status_summary().last.index))
+        {
             return;
         }
 
         if cx.schedule.has_reached(self.next_tick) {
-            self.propose_needed(cx, leader_for_ms);
+            self.propose_needed(cx, applied, leader_for_ms);
         }
 
         if let Some(delay_ms) = cx.system.ms_until_clock_entry(leader_for_ms) {
@@ -84,15 +86,25 @@ impl ClockEntries {
     }
 
     /// Proposes the command that the state needs or that was requested, if any.
-    fn propose_needed(&mut self, cx: &mut Context, leader_for_ms: u64) {
+    fn propose_needed(&mut self, cx: &mut Context, applied: Index, leader_for_ms: u64) {
         let needed = cx.system.next_leader_command(&*cx.env.entropy, leader_for_ms);
-        let requested = std::mem::take(&mut self.is_requested).then_some(Command::AdvanceClock);
+        let requested = self.is_requested.then_some(Command::AdvanceClock);
+        let has_waited = self.due_behind.take().is_some();
         let Some(command) = needed.or(requested) else { return };
+
+        // The entries in flight may make the command needless. It waits for them only once, because
+        // a constant load always has more.
+        let last = cx.raft.status_summary().last.index;
+        if applied < last && !has_waited {
+            self.due_behind = Some(last);
+            return;
+        }
+
+        self.is_requested = false;
         self.next_tick = cx.ticks() + PAUSE_TICKS;
         bug!(ClockEntriesTooFrequent => self.next_tick -= PAUSE_TICKS / 2; self.request());
         bug!(ClockEntriesTooRare => self.next_tick += PAUSE_TICKS);
 
         cx.propose_system(&command);
-        self.proposed = cx.raft.status_summary().last.index;
     }
 }

@@ -24,8 +24,6 @@ use tokio::sync::Notify;
 pub(crate) const CLOCK_ENTRY_INTERVAL_MS_MAX: u64 = 60_000;
 /// The minimum interval between clock entries, in milliseconds.
 const CLOCK_ENTRY_INTERVAL_MS_MIN: u64 = 200;
-/// The number of clock entries in a leader's tenure or until the next expiry, whichever is shorter.
-const CLOCK_ENTRIES_PER_PERIOD: u64 = 10;
 /// The maximum time after the newest entry for which log time is extrapolated from the local clock,
 /// in milliseconds. A live leader has sent another entry by then.
 const EXTRAPOLATION_MS_MAX: u64 = CLOCK_ENTRY_INTERVAL_MS_MAX + 30_000;
@@ -336,17 +334,15 @@ impl SharedState {
     }
 
     /// Returns the time until a clock entry is needed, or `None` if nothing depends on log time.
-    /// The entry may be needed later than that, because the interval grows with `leader_for_ms`.
     pub(crate) fn ms_until_clock_entry(&self, leader_for_ms: u64) -> Option<u64> {
         let now = self.now();
         let app_expiry = self.app_expiry_ms.load(Ordering::Relaxed);
 
         self.with_state(|state, last| {
             let due = state.due().map_or(app_expiry, |due| due.0.min(app_expiry));
-            // The interval depends on the leader's tenure, and on the time from the last entry to
-            // the next expiry.
-            let interval = clock_entry_interval_ms(leader_for_ms, due.saturating_sub(last.time.0));
-            let until_interval_ends = interval.saturating_sub(now.0.saturating_sub(last.time.0));
+            let idle_ms = now.0.saturating_sub(last.time.0);
+            let interval = clock_entry_interval_ms(leader_for_ms.saturating_sub(idle_ms));
+            let until_interval_ends = interval.saturating_sub(idle_ms);
             let until_due = due.saturating_sub(now.0);
 
             if state.needs_time() || app_expiry != NO_EXPIRY_MS {
@@ -445,17 +441,14 @@ impl SharedState {
     }
 }
 
-/// Returns the interval, in milliseconds, at which an idle leader appends clock entries to advance
-/// log time.
+/// Returns the time between an entry and the next clock entry, given for how long the leader had
+/// been in office at that entry.
 ///
-/// A new leader continues log time from the last entry, so the time since that entry is lost, and
-/// expiries are delayed by that much. The interval is a tenth of the leader's tenure or of the time
-/// until the next expiry, whichever is shorter. Even frequent leader changes then lose only about a
-/// tenth of the time, and a stable leader with distant expiries rarely writes.
-fn clock_entry_interval_ms(leader_for_ms: u64, until_due_ms: u64) -> u64 {
+/// A leader that restarts and is elected again has lost the time since its last entry. The interval
+/// therefore starts short and doubles, so that even constant restarts lose at most half the time.
+fn clock_entry_interval_ms(leader_for_ms: u64) -> u64 {
     bug!(MarkOnlyOnceAMinute => return CLOCK_ENTRY_INTERVAL_MS_MAX);
-    (leader_for_ms.min(until_due_ms) / CLOCK_ENTRIES_PER_PERIOD)
-        .clamp(CLOCK_ENTRY_INTERVAL_MS_MIN, CLOCK_ENTRY_INTERVAL_MS_MAX)
+    leader_for_ms.clamp(CLOCK_ENTRY_INTERVAL_MS_MIN, CLOCK_ENTRY_INTERVAL_MS_MAX)
 }
 
 #[cfg(test)]
@@ -560,14 +553,5 @@ mod tests {
         assert!(shared.needs_clock_entry(u64::MAX));
         shared.set_app_expiry(None);
         assert!(!shared.needs_clock_entry(u64::MAX));
-    }
-
-    #[test]
-    fn clock_entry_interval_adapts() {
-        let hour = 3_600_000;
-        assert_eq!(clock_entry_interval_ms(0, hour), CLOCK_ENTRY_INTERVAL_MS_MIN);
-        assert_eq!(clock_entry_interval_ms(30_000, hour), 3_000);
-        assert_eq!(clock_entry_interval_ms(hour, 5_000), 500);
-        assert_eq!(clock_entry_interval_ms(hour, hour), CLOCK_ENTRY_INTERVAL_MS_MAX);
     }
 }
