@@ -106,7 +106,7 @@ impl Driver {
         self.log.writer.reset_hint_rate_limit();
         self.log.writer.write_commit_hint(&self.cx, self.machine.applier.committed());
         if matches!(stop, Stop::Shutdown) {
-            self.log.writer.persist_sync_point(&self.cx);
+            self.log.writer.close(&self.cx, self.machine.applier.committed());
         }
         self.publish_status(Some(&stop));
 
@@ -500,6 +500,7 @@ impl Driver {
             DiskEvent::Synced(result) => {
                 self.log.writer.on_synced(&mut self.cx, self.machine.applier.committed(), result)?
             }
+            DiskEvent::HintSynced(result) => self.log.writer.on_hint_synced(result)?,
             DiskEvent::Reserved(result) => self.log.writer.on_reserved(&mut self.cx, result)?,
             DiskEvent::SnapshotSaved(result) => {
                 self.machine.snapshots.on_saved(

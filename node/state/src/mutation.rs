@@ -418,4 +418,6 @@ holm_raft_core::mutations! {
     ImageVersionNotAnnounced,
     /// The driver sleeps through the deadlines of its components.
     HousekeepingDeadlineMissed,
+    /// The commit hint is synced only at a shutdown.
+    CommitHintNotSynced,
 }

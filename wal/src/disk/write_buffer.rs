@@ -57,20 +57,25 @@ impl WriteBuffer {
         write: impl Fn(u64, &[&[u8]]) -> io::Result<()>,
         after_write: impl Fn() -> io::Result<()>,
     ) -> io::Result<()> {
-        let _flushing = self.flushing.lock().unwrap_or_else(PoisonError::into_inner);
+        let flushing = self.flushing.lock().unwrap_or_else(PoisonError::into_inner);
+        let write_next = || {
+            let Some(extent) = self.lock().next_to_flush() else { return io::Result::Ok(()) };
+            let parts: Vec<_> = extent.parts_from(0).map(|(_, bytes)| bytes).collect();
+            write(extent.start(), &parts)?;
+            self.lock().finish_flush(extent);
+            Ok(())
+        };
 
         // An extent that is still `in_flight` is from a failed flush.
-        let retry_count = usize::from(self.lock().in_flight.is_some());
-        for _ in 0..=retry_count {
-            let extent = self.lock().next_to_flush();
-            if let Some(extent) = extent {
-                let parts: Vec<_> = extent.parts_from(0).map(|(_, bytes)| bytes).collect();
-                write(extent.start(), &parts)?;
-                self.lock().finish_flush(extent);
-            }
+        if self.lock().in_flight.is_some() {
+            write_next()?;
             after_write()?;
         }
-        Ok(())
+        write_next()?;
+
+        // A slow sync must not hold up a thread that only passes bytes to the kernel.
+        drop(flushing);
+        after_write()
     }
 }
 

@@ -7,13 +7,14 @@ use crate::log::Wal;
 use crate::log::format::Identity;
 use crate::log::hint_file::{FILE_NAME, SlotWriter, Slots};
 use holm_raft_core::{EntryId, Stored};
+use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
 /// A record next to the log of the last entry known to be committed and locally durable.
 ///
-/// The record is written without fsync. After a power failure it may be missing or outdated, but it
-/// is never wrong.
+/// After a power failure, the record may be as old as the last [`durable_job`](Self::durable_job),
+/// but it is never wrong.
 pub struct CommitHint {
     committed_entries: Vec<EntryId>,
     /// The last entry of the log before its latest salvage; zero if the log was never salvaged.
@@ -102,6 +103,15 @@ impl CommitHint {
         Box::new(move || disk.open(FILE_NAME)?.sync())
     }
 
+    /// Like [`job`](Self::job), but the job also syncs the record, and reports any error. It may run
+    /// beside other jobs, and does not hold them up.
+    #[must_use]
+    pub fn durable_job(&self, last: EntryId) -> Job {
+        let file = Arc::clone(&self.shared);
+        let sync = self.sync_job();
+        Box::new(move || file.raise_to(last).and_then(|()| sync()))
+    }
+
     /// Returns a job for [`Disk::run`] that records `last` as committed. The entry must be durable
     /// on this disk. Returns `None` while another such job is in flight; retry later.
     ///
@@ -114,7 +124,8 @@ impl CommitHint {
 
         let busy_guard = BusyGuard { file: Arc::clone(&self.shared) };
         Some(Box::new(move || {
-            busy_guard.file.raise_to(last);
+            // A failed write is harmless, because the previous hint remains true.
+            let _ = busy_guard.file.raise_to(last);
             Ok(())
         }))
     }
@@ -122,12 +133,10 @@ impl CommitHint {
 
 impl HintFile {
     /// Records `last`, unless a later entry is on record.
-    fn raise_to(&self, last: EntryId) {
+    fn raise_to(&self, last: EntryId) -> io::Result<()> {
         let writer = &mut *self.writer.lock().unwrap_or_else(PoisonError::into_inner);
         writer.committed = writer.committed.max(last);
-
-        // A failed write is harmless, because the previous hint remains true.
-        let _ = writer.slots.write_commit(&*self.disk, writer.committed);
+        writer.slots.write_commit(&*self.disk, writer.committed)
     }
 }
 

@@ -53,6 +53,7 @@ const SUCCESSOR_EXCHANGES: u64 = 2;
 /// The completion of a background disk job.
 pub(crate) enum DiskEvent {
     Synced(io::Result<()>),
+    HintSynced(io::Result<()>),
     /// The files for a write of the log were created.
     Reserved(io::Result<()>),
     SnapshotSaved(io::Result<()>),

@@ -106,7 +106,10 @@ impl Driver {
         }
 
         let mut end = ticked_at + idle_for.min(IDLE_PAUSE_MAX);
-        if let Some(delay) = self.machine.clock_entries.time_until_due(&self.cx) {
+        let clock_entry = self.machine.clock_entries.time_until_due(&self.cx);
+        let hint_sync =
+            self.log.writer.time_until_hint_sync(&self.cx, self.machine.applier.committed());
+        for delay in [clock_entry, hint_sync].into_iter().flatten() {
             end = end.min(deadline_after(delay));
         }
         Some(Pause { activity, end })

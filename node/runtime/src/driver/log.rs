@@ -1,5 +1,6 @@
 //! The log on disk, and the checks that it has lost nothing.
 
+mod commit_hints;
 pub(crate) mod entry_cache;
 pub(crate) mod rollbacks;
 pub(crate) mod space;
@@ -32,6 +33,7 @@ impl Log {
         // retried. Each fsync saves the commit index, so only a pause needs a job of its own.
         self.writer.reset_hint_rate_limit();
         self.writer.start_sync(cx, committed);
+        self.writer.sync_commit_hint(cx, committed);
         self.writer.write_commit_hint(cx, committed);
 
         self.writer.update_disk_status(cx, now);

@@ -13,7 +13,7 @@ use bytes::Bytes;
 use std::fs;
 use std::io;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, PoisonError};
 use unshare::PrivateCopy;
 
 /// The typical block size of a file system.
@@ -30,6 +30,8 @@ pub(super) struct RealFile {
     private_copy: Mutex<Option<Arc<PrivateCopy>>>,
     write_mode: WriteMode,
     buffer: WriteBuffer,
+    /// Held during a sync, because the kernel reports an error to only one of several.
+    syncing: Mutex<()>,
     /// At and after this offset, the file contains only zeroes or obsolete bytes.
     unused_start: AtomicU64,
     /// Keeps the directory locked while this file is writable.
@@ -93,6 +95,7 @@ impl RealFile {
             private_copy: Mutex::default(),
             write_mode,
             buffer: WriteBuffer::default(),
+            syncing: Mutex::default(),
             // Until `will_overwrite` is called, any byte may hold live data.
             unused_start: AtomicU64::new(u64::MAX),
             directory: Arc::clone(directory),
@@ -251,6 +254,7 @@ impl File for RealFile {
 
     /// Flushes the write buffer and calls `fdatasync`. A failure of `fdatasync` is never retryable.
     fn sync(&self) -> io::Result<()> {
+        let _syncing = self.syncing.lock().unwrap_or_else(PoisonError::into_inner);
         self.buffer.flush(
             |offset, slices| self.write_padded(offset, slices),
             || self.with_current_file(sync_data).map_err(into_fatal),

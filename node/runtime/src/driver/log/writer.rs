@@ -4,6 +4,7 @@
 //! message until the write that it depends on is durable. It also reads entries for followers and
 //! for the applier, and tracks whether the disk is full or stalled.
 
+use super::commit_hints::CommitHintWriter;
 use super::entry_cache::EntryCache;
 use super::space::LogSpace;
 use crate::cluster::control::{ControlMessage, RepairOffer};
@@ -23,10 +24,6 @@ use std::io;
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
-/// The maximum number of times between two ticks that the commit index is saved to disk (the commit
-/// hint). Each hint costs a system call and may wake a thread, so a hint after every log write
-/// would slow down a loaded member.
-const HINTS_PER_TICK_MAX: u8 = 2;
 /// The maximum number of entry bytes in one append message. A single entry may exceed this limit.
 const APPEND_BYTES_MAX: u64 = 1 << 20;
 
@@ -82,7 +79,7 @@ impl LogWriter {
     /// neither free space nor the end of an earlier commit hint causes an event.
     pub(crate) fn name_deadline(&self, cx: &Context, committed: Index) {
         let needs_hint =
-            self.commit_hints.hinted_index < committed && self.wal.term(committed).is_some();
+            self.commit_hints.is_outdated(committed) && self.wal.term(committed).is_some();
         if self.wal.is_syncing() || self.is_disk_full() || self.space.is_reserving() || needs_hint {
             cx.schedule.wake_for_sample();
         }
@@ -270,17 +267,35 @@ impl LogWriter {
         }
     }
 
-    /// Makes the sync point durable in the background, so that it covers all acknowledged writes
-    /// even if the power fails after the member has stopped.
-    pub(crate) fn persist_sync_point(&self, cx: &Context) {
-        cx.env.disk.run(self.commit_hints.hint.sync_job(), Box::new(drop));
+    /// Makes the commit hint durable in the background, at a limited rate.
+    pub(crate) fn sync_commit_hint(&mut self, cx: &Context, committed: Index) {
+        if let Some(last) = self.entry_id(committed) {
+            self.commit_hints.sync_if_due(cx, last);
+        }
+    }
+
+    pub(crate) fn time_until_hint_sync(&self, cx: &Context, committed: Index) -> Option<Duration> {
+        self.commit_hints.ms_until_sync(cx, committed).map(Duration::from_millis)
+    }
+
+    pub(crate) fn on_hint_synced(&mut self, result: io::Result<()>) -> Result<(), Stop> {
+        self.commit_hints.on_synced(result)
+    }
+
+    /// Makes the commit hint and the sync point durable in the background, so that they cover all
+    /// acknowledged writes even if the power fails after the member has stopped.
+    pub(crate) fn close(&self, cx: &Context, committed: Index) {
+        self.commit_hints.sync_finally(cx, self.entry_id(committed).unwrap_or_default());
     }
 
     /// Returns a disk job that saves `committed` as the commit hint, from which a restart learns
     /// the commit index. Returns `None` if no new hint is due.
     fn commit_hint_job(&mut self, committed: Index) -> Option<Job> {
-        let term = self.wal.term(committed)?;
-        self.commit_hints.job(EntryId::new(term, committed))
+        self.commit_hints.job(self.entry_id(committed)?)
+    }
+
+    fn entry_id(&self, index: Index) -> Option<EntryId> {
+        Some(EntryId::new(self.wal.term(index)?, index))
     }
 
     /// Sends the messages that were held back for writes that are now durable, and reports the
@@ -467,40 +482,6 @@ struct HeldMessages {
     messages: Vec<Message>,
 }
 
-/// Writes commit hints at a limited rate. A commit hint tells a restarted member how much of its
-/// log was committed.
-struct CommitHintWriter {
-    hint: CommitHint,
-    /// The index in the last hint that was written or is being written.
-    hinted_index: Index,
-    /// The number of hints that may still be written before the next tick.
-    remaining: u8,
-}
-
-impl CommitHintWriter {
-    fn new(hint: CommitHint, hinted_index: Index) -> Self {
-        Self { hint, hinted_index, remaining: HINTS_PER_TICK_MAX }
-    }
-
-    const fn reset_rate_limit(&mut self) {
-        self.remaining = HINTS_PER_TICK_MAX;
-    }
-
-    /// Returns a disk job that saves `last`, the newest committed entry, as the commit hint for the
-    /// next restart. Returns `None` if the hint is already up to date, another hint is being
-    /// written, or the rate limit is reached.
-    fn job(&mut self, last: EntryId) -> Option<Job> {
-        if last.index <= self.hinted_index || self.remaining == 0 {
-            return None;
-        }
-
-        let job = self.hint.job(last)?;
-        self.hinted_index = last.index;
-        self.remaining -= 1;
-        Some(job)
-    }
-}
-
 /// Whether the disk is full or stalled, and for how long. All times are in milliseconds.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct DiskHealth {
@@ -528,24 +509,4 @@ impl DiskHealth {
 /// can no longer guarantee durability.
 pub(crate) fn wal_failure(error: &holm_wal::Error) -> Stop {
     Stop::Disk(error.to_string())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use holm_raft_core::Term;
-    use holm_wal::{Identity, MemoryDisk};
-    use std::sync::Arc;
-
-    #[test]
-    fn commit_hints_are_rate_limited_per_tick() {
-        let hint = CommitHint::open(Arc::new(MemoryDisk::new()), Identity::default());
-        let mut hints = CommitHintWriter::new(hint, Index(1));
-        let mut write_hints = |indexes: [u64; 4]| {
-            hints.reset_rate_limit();
-            indexes.map(|index| hints.job(EntryId::new(Term(1), Index(index))).is_some())
-        };
-        assert_eq!(write_hints([1, 2, 3, 4]), [false, true, true, false]);
-        assert_eq!(write_hints([4, 4, 5, 6]), [true, false, true, false]);
-    }
 }
