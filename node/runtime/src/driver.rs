@@ -514,6 +514,7 @@ impl Driver {
                 if let Some((last, _)) = self.machine.snapshots.fetched
                     && !self.machine.applier.is_database_lost()
                 {
+                    self.cx.system.on_committed(last);
                     self.requests.pending.fail_covered_by_snapshot(last);
                 }
             }
@@ -546,6 +547,7 @@ impl Driver {
         let last = snapshot.meta.last;
 
         self.log.writer.clear_cache();
+        self.cx.system.on_committed(last);
         self.machine.restore(snapshot);
 
         self.requests.pending.fail_covered_by_snapshot(last);

@@ -10,6 +10,7 @@ mod keys;
 mod open;
 mod options;
 mod seal;
+mod setup;
 mod token;
 
 pub use crate::handle::writes::tickets::{MistypedTicket, Ticket, TicketError, Tickets};

@@ -16,6 +16,7 @@ pub(crate) mod links;
 mod marker;
 pub(crate) mod member_files;
 pub mod open;
+pub(crate) mod previous_run;
 pub(crate) mod promise;
 pub(crate) mod record_file;
 pub mod recover;

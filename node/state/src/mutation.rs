@@ -420,4 +420,6 @@ holm_raft_core::mutations! {
     HousekeepingDeadlineMissed,
     /// The commit hint is synced only at a shutdown.
     CommitHintNotSynced,
+    /// A restarted member ignores the revocations beyond its commit hint.
+    UnconfirmedRevocationIgnored,
 }

@@ -3,6 +3,7 @@
 //! `cargo test -p holm --test library claims`.
 
 mod addresses;
+mod alone;
 mod api;
 mod applying;
 mod bank;

@@ -53,6 +53,8 @@ pub struct MemberReport {
     /// The [name of the build](crate::NodeBuilder::build_name), and the version of Holm.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub build: Option<String>,
+    /// See [`Node::may_be_behind_previous_run`](crate::Node::may_be_behind_previous_run).
+    pub may_be_behind_previous_run: bool,
     /// The state machine, unless the member is a witness.
     #[serde(flatten)]
     pub state: Option<StateReport>,

@@ -10,6 +10,7 @@ pub(crate) mod state_monitor;
 use crate::config::stop::Stop;
 use crate::driver::context::Context;
 use crate::driver::log::writer::LogWriter;
+use crate::storage::member_files::Update;
 use applier::ApplierHandle;
 use clock_entries::ClockEntries;
 use holm_wal::Snapshot;
@@ -17,12 +18,17 @@ use identity::IdentityCheck;
 use snapshots::SnapshotManager;
 use state_monitor::StateMonitor;
 
+/// The interval at which a member without a leader saves the time that it has measured.
+const ISOLATION_INTERVAL_MS: u64 = 60_000;
+
 pub(crate) struct Machine {
     pub(crate) applier: ApplierHandle,
     pub(crate) snapshots: SnapshotManager,
     pub(crate) identity: IdentityCheck,
     pub(crate) clock_entries: ClockEntries,
     monitor: StateMonitor,
+    /// The earliest clock reading for the next save of the isolation.
+    next_isolation_ms: u64,
 }
 
 impl Machine {
@@ -35,7 +41,14 @@ impl Machine {
         // A lost database is a problem from the start.
         let mut monitor = StateMonitor::default();
         monitor.advance(cx, &applier, None);
-        Self { applier, snapshots, identity, clock_entries: ClockEntries::default(), monitor }
+        Self {
+            applier,
+            snapshots,
+            identity,
+            clock_entries: ClockEntries::default(),
+            monitor,
+            next_isolation_ms: 0,
+        }
     }
 
     /// Checks the state machine's identity and health.
@@ -53,6 +66,16 @@ impl Machine {
         }
 
         Ok(())
+    }
+
+    /// Saves the time since the last entry, so that a restart revives no expired session token.
+    pub(crate) fn save_isolation(&mut self, cx: &Context, now: u64) {
+        if now >= self.next_isolation_ms
+            && let Some(isolation) = cx.system.isolation()
+        {
+            self.next_isolation_ms = now + ISOLATION_INTERVAL_MS;
+            cx.files.save(Update::Isolation(isolation));
+        }
     }
 
     /// If a lost database must be fetched, returns the index that the copy must reach.

@@ -48,6 +48,7 @@ use crate::storage::open::{
     OpenError, OpenedStorage, check_unformed, core_settings, create_raft, durable_state,
     initial_system_state, is_formed, replica_error,
 };
+use crate::storage::previous_run;
 use crate::storage::promise::PromiseRecord;
 use crate::storage::tracked::TrackedDisk;
 use crate::storage::witness::{check_kind, check_marker};
@@ -347,11 +348,7 @@ async fn open_replica(
     files: &MemberFiles,
     raft: &Raft,
 ) -> Result<OpenedReplica, OpenError> {
-    // After a power loss the saved commit index may be too low, so any entry that the log has or
-    // has lost may have been applied.
-    let lost_commit = lost_commit_index(storage, raft);
-    let lost_last = storage.lost_entries().map_or(Index(0), |(_, lost)| lost.index);
-    system.set_last_index_at_start(durable_state(storage)?.last.max(lost_commit).max(lost_last));
+    system.resume(previous_run::read(storage, raft.status_summary().committed), files.isolation);
 
     let home = storage.home(system.name(), &env.disk);
     let snapshot = storage.snapshot.clone();

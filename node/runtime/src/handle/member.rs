@@ -274,6 +274,15 @@ impl WeakHandle {
         Self { requests: requests.downgrade(), settings: *settings, shared: Arc::clone(shared) }
     }
 
+    /// Waits until the member knows a leader, and returns a full handle unless it has stopped.
+    pub(crate) async fn upgrade_with_leader(&self) -> Option<Handle> {
+        let is_running = self.shared.wait_for_status(|status| match status.stopped {
+            Some(_) => Some(false),
+            None => status.leader.map(|_| true),
+        });
+        if is_running.await { self.upgrade() } else { None }
+    }
+
     /// Returns a full handle, or `None` if all full handles have been dropped.
     pub(crate) fn upgrade(&self) -> Option<Handle> {
         let requests = self.requests.upgrade()?;

@@ -121,7 +121,8 @@ impl<S: StateMachine> Node<S> {
     }
 
     /// Reads the state as applied on this member, without contacting other members. The state may
-    /// be arbitrarily stale. The result includes the applied index.
+    /// be arbitrarily stale, and after a power cut
+    /// [older than before](Self::may_be_behind_previous_run). The result includes the applied index.
     ///
     /// # Errors
     /// As for [`read_with`](Self::read_with).
@@ -131,6 +132,17 @@ impl<S: StateMachine> Node<S> {
     ) -> Result<ReadResult<R>, Error> {
         let options = ReadOptions { consistency: Consistency::Local, timeout: None };
         self.read_with(options, read).await
+    }
+
+    /// Returns whether the local state may lack commands that this member had applied before its
+    /// restart. Once the result is `false`, it stays so, and holds for all later reads.
+    ///
+    /// Local reads and watches include all that was applied more than two seconds before a power
+    /// cut. If the log has later entries, the result is `true` until a leader has confirmed or
+    /// replaced them. It is also `true` while the member replays its log, for which reads wait.
+    #[must_use]
+    pub fn may_be_behind_previous_run(&self) -> bool {
+        self.handle.system.may_be_behind_previous_run()
     }
 
     /// Waits until this member has applied `index`, then reads the local state. Pass the index of

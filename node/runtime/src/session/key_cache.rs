@@ -70,7 +70,7 @@ impl KeyCache {
     /// stored wrapped (encrypted). Unwraps the key if it is not cached.
     pub(crate) fn find(&self, key: u32) -> Lookup {
         // An estimate of the log time (the leader's clock), in which keys expire.
-        let now = self.system.capped_now();
+        let now = self.system.now();
 
         // The closure returns `Err` with the final result, or `Ok` with a key to unwrap after the
         // state is unlocked.

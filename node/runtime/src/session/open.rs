@@ -91,8 +91,8 @@ impl<S: StateMachine> Opener<S> {
     ///
     /// The method first catches up with the leader only if this member may be behind: if the member
     /// does not know the token's key, has not applied a revocation that preceded the token, or has
-    /// restarted and not yet replayed its whole log. Because of the last case, a restart cannot
-    /// make this member accept a token that it has already refused as revoked.
+    /// restarted with an unconfirmed revocation of the token in its log. Because of the last case,
+    /// a restart cannot make this member accept a token that it has already refused as revoked.
     ///
     /// # Errors
     /// [`Refused`] for every kind of failure.
@@ -150,11 +150,11 @@ impl<S: StateMachine> Opener<S> {
         let shared = &*self.shared;
         let token = Token::parse(token).ok_or(OpenFailure::Invalid)?;
 
-        // Before its restart, this member may have applied revocations that it has not replayed
-        // yet.
-        if shared.system.is_behind_previous_run() {
+        // Until the log is replayed, even the keys may be outdated.
+        if shared.system.may_have_revoked(token.key, None) {
             return Err(OpenFailure::Behind);
         }
+        let context = shared.context().ok_or(OpenFailure::Behind)?;
 
         let number = token.key;
         let (key, key_use) = match shared.key_cache.find(number) {
@@ -164,13 +164,16 @@ impl<S: StateMachine> Opener<S> {
             // altered token.
             Lookup::Unusable => (Arc::clone(&shared.dummy_key), None),
         };
-        let (metadata, state) = token.open(&key, &shared.context).ok_or(OpenFailure::Invalid)?;
+        let (metadata, state) = token.open(&key, context).ok_or(OpenFailure::Invalid)?;
         let key_use = key_use.ok_or(OpenFailure::Invalid)?;
 
         // An estimate of the log time (the leader's clock), in milliseconds.
-        let now = shared.system.capped_now().0;
+        let now = shared.system.now().0;
         let left_ms = metadata.expires().saturating_sub(now);
         if let Some(stamp) = metadata.subject {
+            if shared.system.may_have_revoked(number, Some(Subject(stamp.subject))) {
+                return Err(OpenFailure::Behind);
+            }
             self.check_not_revoked(stamp)?;
         }
         if left_ms == 0 {

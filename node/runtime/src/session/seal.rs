@@ -5,6 +5,7 @@ use super::error::{SealError, SessionError};
 use super::key_cache::{KeyCache, Lookup};
 use super::open::{Opened, Opener};
 use super::options::SessionOptions;
+use super::setup;
 use super::token;
 use super::token::{Context, MILLIS_PER_SECOND, SubjectStamp, TOKEN_BYTES_MAX, TokenMetadata};
 use crate::StateMachine;
@@ -20,8 +21,8 @@ use holm_state::digest;
 use orion::hazardous::aead::xchacha20poly1305::SecretKey;
 use serde::Serialize;
 use std::fmt;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 
 /// User sessions that clients store as sealed (encrypted and authenticated) tokens. Any member can
 /// open or replace a token without a network request. Created by [`Node::sessions`].
@@ -55,7 +56,8 @@ pub struct TokenOrigin {
 pub struct SessionShared {
     pub(crate) system: Arc<SharedState>,
     pub(crate) key_cache: KeyCache,
-    pub(crate) context: Context,
+    options: SessionOptions,
+    context: OnceLock<Context>,
     /// The cookie that carries the token.
     pub cookie: Cookie,
     /// Used to decrypt tokens with an unknown key number, so that refusing them takes as long as
@@ -67,6 +69,15 @@ pub struct SessionShared {
 }
 
 impl SessionShared {
+    /// Returns what tokens are bound to. The cluster's id is final only once the state has a key.
+    pub(crate) fn context(&self) -> Option<&Context> {
+        let is_final = self.context.get().is_some()
+            || self.system.with_state(|state, _| state.keys.last() > 0);
+        let create =
+            || Context::new(&self.options.purpose, &self.options.name, self.system.cluster());
+        is_final.then(|| self.context.get_or_init(create))
+    }
+
     /// Hashes a subject's name, such as a user id.
     pub fn subject(&self, subject: &[u8]) -> Subject {
         hash_subject(self.system.name(), subject)
@@ -81,8 +92,18 @@ impl SessionShared {
 
     /// Returns the metadata for a token that is issued now.
     pub fn new_metadata(&self, subject: Option<SubjectStamp>) -> TokenMetadata {
-        // `capped_now` estimates the log time (the leader's clock), in milliseconds.
-        TokenMetadata { issued: self.system.capped_now().0, lifetime_s: self.lifetime_s, subject }
+        // An isolated member can't know whether log time has gone on. It dates the token early, and
+        // adds the rest of its own measurement to the lifetime.
+        let issued = self.system.capped_now().0;
+        let isolation_s = self.system.now().0.saturating_sub(issued) / MILLIS_PER_SECOND;
+        let mut lifetime_s = self.lifetime_s() + isolation_s;
+
+        // The cluster forgets a subject's revocation after the grace period.
+        if subject.is_some() {
+            let grace_ms = self.system.with_state(|state, _| state.keys.longest_grace_ms());
+            lifetime_s = lifetime_s.min(grace_ms / MILLIS_PER_SECOND);
+        }
+        TokenMetadata { issued, lifetime_s: lifetime_s.try_into().unwrap_or(u32::MAX), subject }
     }
 
     /// Returns the lifetime of a new token, in seconds.
@@ -92,8 +113,7 @@ impl SessionShared {
 
     /// Returns the remaining lifetime of a token, in seconds.
     pub fn remaining_s(&self, metadata: &TokenMetadata) -> u64 {
-        // `capped_now` estimates the log time (the leader's clock), in milliseconds.
-        metadata.expires().saturating_sub(self.system.capped_now().0).div_ceil(MILLIS_PER_SECOND)
+        metadata.expires().saturating_sub(self.system.now().0).div_ceil(MILLIS_PER_SECOND)
     }
 
     /// Returns whether a session token's key, or the sessions of the token's subject (its user),
@@ -101,7 +121,7 @@ impl SessionShared {
     /// counts as revoked, because the cluster may already have discarded the record of a
     /// revocation.
     pub fn is_revoked(&self, TokenOrigin { key, metadata }: &TokenOrigin) -> bool {
-        let now = self.system.capped_now().0;
+        let now = self.system.now().0;
         let is_subject_revoked = |stamp: SubjectStamp| {
             metadata.expires() <= now
                 || self.stamp_subject(Subject(stamp.subject)).epoch > stamp.epoch
@@ -140,41 +160,24 @@ impl Sealer {
 impl<S: StateMachine> Node<S> {
     /// Sets up user sessions with the given options.
     ///
-    /// The cluster rotates its session keys according to the options of the latest call. The first
-    /// call makes the leader generate a key. The method returns once this member can decrypt the
-    /// active key. If this member lacks the secret that the key is encrypted with, the method still
-    /// succeeds, after [`Config::request_timeout`](crate::Config::request_timeout). Sealing
-    /// (creating tokens) then fails until the member has the secret.
+    /// The call needs no quorum. The cluster rotates its session keys according to the options of the
+    /// latest call, which take effect as soon as there is a leader.
+    ///
+    /// A member that has a key on its disk opens and seals tokens at once. Otherwise, as in a new
+    /// cluster, the method waits for a key for up to the
+    /// [`request_timeout`](crate::Config::request_timeout), and then succeeds regardless. Sealing
+    /// fails with [`SealError::NoKey`] until the member has a key and the secret to decrypt it.
     ///
     /// # Errors
-    /// If an option is invalid, [`SessionError::NoSecret`], or any error of
-    /// [`propose`](Self::propose).
+    /// If an option is invalid, [`SessionError::NoSecret`], [`Error::Witness`] or [`Error::Stopped`].
     pub async fn sessions(&self, options: SessionOptions) -> Result<Sessions<S>, SessionError> {
         options.check()?;
         if self.handle.system.secrets().is_none() {
             return Err(SessionError::NoSecret);
         }
 
-        let policy = options.policy();
-        let mut effect = Effect::None;
-        if self.handle.system.with_state(|state, _| state.keys.policy()) != Some(policy) {
-            self.handle
-                .propose_system(&system::Command::Key(keys::Command::SetPolicy(policy)))
-                .await?;
-            effect = Effect::Possible;
-        }
-
         let key_cache = KeyCache::new(Arc::clone(&self.handle.system));
-        let active_key_is_usable = |state: &system::State| {
-            let (key, stored) = state.keys.active()?;
-            stored.wrapped.as_ref().filter(|wrapped| key_cache.can_unwrap(key, wrapped)).map(|_| ())
-        };
-        // A timeout is an error only if there is no active key at all.
-        if let Err(error) = self.handle.wait_for_system_state(effect, active_key_is_usable).await
-            && self.handle.system.with_state(|state, _| state.keys.active().is_none())
-        {
-            return Err(error.into());
-        }
+        setup::run(&self.handle, options.policy(), &key_cache).await?;
 
         // Tokens with an unknown key are decrypted with this key, so that all refusals take equally
         // long.
@@ -182,14 +185,13 @@ impl<S: StateMachine> Node<S> {
         let shared = SessionShared {
             system: Arc::clone(&self.handle.system),
             key_cache,
-            // The cluster's id is final here, because this member has applied the entry that added
-            // the key.
-            context: Context::new(&options.purpose, &options.name, self.handle.system.cluster()),
+            context: OnceLock::new(),
             cookie: Cookie::new(&options),
             dummy_key: Arc::new(dummy_key),
             lifetime_s: u32::try_from(options.life.as_secs()).expect("the lifetime was validated"),
             entropy: Arc::clone(&self.handle.entropy),
             refused: AtomicU64::new(0),
+            options,
         };
         Ok(Sessions { node: self.clone(), shared: Arc::new(shared) })
     }
@@ -311,10 +313,11 @@ impl Sealer {
     ) -> Result<String, SealError> {
         let shared = &*self.0;
         let (number, key) = shared.key_cache.active().ok_or(SealError::NoKey)?;
+        let context = shared.context().ok_or(SealError::NoKey)?;
 
         let mut nonce = [0; NONCE_BYTES];
         fill_random(&*shared.entropy, &mut nonce);
-        let text = token::seal(number, &key, &shared.context, metadata, state, nonce)
+        let text = token::seal(number, &key, context, metadata, state, nonce)
             .map_err(|error| SealError::Encode(error.to_string()))?;
 
         let bytes = text.len() + shared.cookie.overhead();

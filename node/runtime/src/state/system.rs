@@ -9,11 +9,12 @@
 pub(crate) mod claims;
 pub(crate) mod epochs;
 pub(crate) mod keys;
+pub(crate) mod previous_run;
 mod shared;
 pub(crate) mod tickets;
 pub(crate) mod wrapping;
 
-pub(crate) use shared::{LogPosition, SharedState};
+pub(crate) use shared::{Isolation, LogPosition, SharedState};
 
 use bytes::{BufMut, Bytes, BytesMut};
 use claims::ClaimTable;

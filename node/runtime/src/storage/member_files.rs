@@ -11,12 +11,15 @@ use super::{capabilities, identity, initial_version, known_cluster, record_file,
 use crate::cluster::identity::Identity;
 use crate::cluster::origin::{Fingerprint, Origin};
 use crate::compat::releases::AgedConfirmation;
+use crate::state::system::Isolation;
 use bytes::Bytes;
 use holm_raft_core::{MemberId, Metadata, NodeId, bug};
 use holm_wal::{Disk, Error};
 use std::io;
 
 const HISTORY: &str = "history";
+/// The body is an [`Isolation`] in postcard.
+const ISOLATION: &str = "isolation";
 
 /// The contents of all small files. A corrupt file counts as absent.
 pub(crate) struct MemberFiles {
@@ -26,6 +29,7 @@ pub(crate) struct MemberFiles {
     pub(crate) capabilities: Vec<AgedConfirmation>,
     pub(crate) endorsements: EndorsementRecord,
     pub(crate) initial_version: Option<u32>,
+    pub(crate) isolation: Isolation,
     pub(crate) origin: Option<Origin>,
     pub(crate) staging: Progress,
     pub(crate) promise: PromiseRecord,
@@ -60,6 +64,7 @@ impl MemberFiles {
             capabilities: capabilities::decode(&read(capabilities::FILE)?),
             endorsements: EndorsementRecord::decode(&read(endorsements::FILE_NAME)?),
             initial_version: initial_version::decode(&read(initial_version::FILE)?),
+            isolation: postcard::from_bytes(&read(ISOLATION)?).unwrap_or_default(),
             origin: staged_files::decode_origin(&read(staged_files::ORIGIN)?),
             staging: Progress::find(&names),
             promise: PromiseRecord::new(&names),
@@ -89,6 +94,7 @@ pub(crate) enum Update {
     Capabilities(Vec<AgedConfirmation>),
     Endorsements(EndorsementRecord),
     InitialVersion(u32),
+    Isolation(Isolation),
     Alarm(Alarm),
     KnownCluster(Option<NodeId>),
     /// The staged backup with this fingerprint is no longer needed.
@@ -104,6 +110,7 @@ impl Update {
             Self::Capabilities(_) => capabilities::FILE,
             Self::Endorsements(_) => endorsements::FILE_NAME,
             Self::InitialVersion(_) => initial_version::FILE,
+            Self::Isolation(_) => ISOLATION,
             Self::Alarm(alarm) => alarm.file_name(),
             Self::KnownCluster(_) => known_cluster::FILE,
             Self::Restored(_) => "restored-FINGERPRINT",
@@ -118,6 +125,10 @@ impl Update {
             Self::Capabilities(voters) => capabilities::save(disk, me, voters),
             Self::Endorsements(record) => record.save(disk, me),
             Self::InitialVersion(version) => initial_version::save(disk, me, *version),
+            Self::Isolation(isolation) => {
+                let body = postcard::to_stdvec(isolation).expect("numbers are serializable");
+                record_file::save(disk, ISOLATION, me, &body)
+            }
             Self::Alarm(alarm) => alarm.save(disk),
             Self::KnownCluster(Some(caller)) => known_cluster::save(disk, *caller),
             Self::KnownCluster(None) => known_cluster::clear(disk),

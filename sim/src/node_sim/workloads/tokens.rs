@@ -4,11 +4,13 @@
 //!
 //! Invariants:
 //! - A member that can reach a leader never rejects a valid session.
+//! - Setting up sessions needs no leader, and nor does opening a token from a member's own past.
 //! - A member that has rejected a revoked token never opens it again.
 //! - After a linearizable read, no member opens a token that was revoked earlier.
 
 use super::clients::{NodeClient, check_error, may_time_out, tolerate};
 use crate::common::excuse::Excuse;
+use crate::node_sim::checkers::log_time;
 use crate::node_sim::context::cluster::leader;
 use crate::node_sim::context::disturbances::Disturbances;
 use crate::node_sim::context::findings::{
@@ -17,7 +19,9 @@ use crate::node_sim::context::findings::{
 use crate::node_sim::context::{RunState, limits};
 use crate::node_sim::schedule::call::Call;
 use crate::node_sim::world::member::{Member, configured};
+use crate::node_sim::world::process::may_be_corrupt;
 use crate::node_sim::world::register::Register;
+use holm_runtime::Error;
 use holm_runtime::Node;
 use holm_runtime::session::{KeyState, Opener, SessionError, SessionOptions, Sessions};
 use std::collections::{BTreeMap, BTreeSet};
@@ -47,6 +51,8 @@ struct ClientTokens {
 struct Session {
     token: String,
     value: u64,
+    /// The highest index that the sealing member may have applied.
+    sealed_at: u64,
 }
 
 struct RevokedSession {
@@ -189,11 +195,18 @@ impl NodeClient {
         format!("client {} as {}", self.id(), tokens.generation).into_bytes()
     }
 
-    /// Returns the session API of a member, if the member is running and has a session key.
+    /// Returns the session API of a member, if the member is running.
     async fn sessions_at(&self, member_id: u64) -> Option<MemberSessions<'_>> {
         let member = self.member(member_id);
         let node = member.running()?;
-        let sessions = tolerate_in_session(member_id, node.sessions(options()).await)?;
+        let sessions = node.sessions(options()).await;
+        if let Err(error) = &sessions
+            && !matches!(error, SessionError::Node(Error::Stopped { .. }))
+        {
+            report!(VALID_ACCEPTED, "member {member_id} can't set up sessions: {error}");
+        }
+
+        let sessions = tolerate_in_session(member_id, sessions)?;
         Some(MemberSessions { member, node, sessions })
     }
 }
@@ -235,6 +248,14 @@ impl MemberSessions<'_> {
             let read = self.node.read(|_| ()).await;
             return tolerate(self.member.node, read).and_then(|()| self.seal(subject, 1));
         };
+
+        let local = self.node.read_local(|_| ()).await;
+        if local.is_ok_and(|read| read.index.0 >= session.sealed_at) && !may_be_corrupt() {
+            let is_opened = self.sessions.opener().open_local::<u64>(&session.token).is_ok();
+            ensure(is_opened, VALID_ACCEPTED, || {
+                format!("member {} needs a leader for a token from its own past", self.member.node)
+            });
+        }
 
         match self.present(&session.token, LeaderCheck::IfUnknown).await {
             OpenResult::Opened(value) if value == session.value => {
@@ -308,7 +329,7 @@ impl MemberSessions<'_> {
         FirstToken::with(|FirstToken(first)| {
             first.get_or_insert_with(|| token.clone());
         });
-        Some(Session { token, value })
+        Some(Session { token, value, sealed_at: log_time::last_index() })
     }
 
     /// Tries to open a token, and distinguishes a real rejection from one caused by a timeout,
@@ -346,10 +367,7 @@ impl MemberSessions<'_> {
     /// reports only later.
     async fn serves_reads(&self) -> bool {
         self.member.is_running(&self.node)
-            && !matches!(
-                self.node.read_local(|_| ()).await,
-                Err(holm_runtime::Error::Stopped { .. })
-            )
+            && !matches!(self.node.read_local(|_| ()).await, Err(Error::Stopped { .. }))
     }
 
     /// Presents revoked session tokens to this member again. Checks that the member accepts no

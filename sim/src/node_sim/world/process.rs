@@ -14,7 +14,7 @@ use crate::common::random::Random;
 use crate::common::restart_states::Found;
 use crate::common::schedule::Mode;
 use crate::compat::targets::PROCESS;
-use crate::node_sim::checkers::committed_log;
+use crate::node_sim::checkers::{committed_log, restarts};
 use crate::node_sim::context::cluster::record_down;
 use crate::node_sim::context::conditions::{is_witness, uses_databases, uses_store};
 use crate::node_sim::context::findings::{
@@ -247,6 +247,10 @@ impl MemberState {
             });
         } else if last < durable {
             report!(DURABLE, "member {node} acknowledged {durable}, but its log ends at {last}");
+        }
+
+        if !may_be_corrupt() {
+            restarts::check_start(status);
         }
 
         match self.storage {

@@ -405,6 +405,7 @@ impl ApplierHandle {
 
             if entry.id.term > self.sent_term {
                 self.sent_term = entry.id.term;
+                cx.system.on_committed(entry.id);
                 pending.fail_before_term(entry.id.term);
             }
             if entry.kind == EntryKind::Command {

@@ -190,6 +190,11 @@ impl KeyTable {
         key > self.last
     }
 
+    /// Returns the longest lifetime that a token may have, so that no revocation ends before it.
+    pub(crate) const fn longest_grace_ms(&self) -> u64 {
+        self.longest_grace
+    }
+
     /// Returns an upper bound, in milliseconds, for the remaining validity of any session token
     /// sealed so far: the longest grace period of any rotation policy, plus a margin.
     pub(crate) const fn token_lifetime_ms_max(&self) -> u64 {

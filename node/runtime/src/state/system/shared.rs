@@ -1,6 +1,8 @@
 //! `SharedState`: this member's copy of the system state. The applier task writes the state, and
 //! other tasks read it under a lock without going through the applier.
 
+use super::epochs::Subject;
+use super::previous_run::PreviousRun;
 use super::{Command, Reply, State};
 use crate::cluster::access::AccessSummary;
 use crate::cluster::capabilities::{Capabilities, Capability};
@@ -12,8 +14,9 @@ use crate::state::capacity::Capacity;
 use crate::state::retries::RetryCache;
 use crate::state::system::wrapping::KeyWrapper;
 use crate::state::views::Views;
-use holm_raft_core::{Index, LogTime, bug};
+use holm_raft_core::{EntryId, Index, LogTime, bug};
 use holm_transport::{Epoch, KeyRing};
+use serde::{Deserialize, Serialize};
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use std::time::Duration;
@@ -47,9 +50,6 @@ pub struct SharedState {
     clock: Arc<dyn Clock>,
     /// The cluster secrets. `None` if the cluster uses insecure links.
     secrets: RwLock<Option<KeyRing>>,
-    /// The highest index that this member may have applied before it restarted. 0 once the member
-    /// has caught up.
-    applied_before_restart: AtomicU64,
     /// The cluster's name.
     name: String,
     /// The cluster's epoch.
@@ -64,6 +64,8 @@ pub struct SharedState {
     pub(crate) snapshot_lock: tokio::sync::Mutex<()>,
     /// Held during an eviction of large replies. Has the clock time of the next search for them.
     pub(crate) eviction_lock: tokio::sync::Mutex<u64>,
+    /// The number of calls of `Node::sessions`. Only the latest may still set its options.
+    pub(crate) session_setups: AtomicU64,
     /// The work on views of the state that runs beside the applier.
     pub(crate) views: Views,
     /// The time that the applier's current step on the whole state may take, in milliseconds, or 0.
@@ -82,6 +84,17 @@ struct AppliedState {
     position: LogPosition,
     /// The local clock time at which that entry was applied, in milliseconds.
     applied_at_ms: u64,
+    previous_run: PreviousRun,
+    /// What earlier processes of this member have measured.
+    earlier_isolation: Isolation,
+}
+
+/// The time for which a member has run without applying an entry.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Isolation {
+    /// The index of the last applied entry.
+    pub(crate) index: u64,
+    pub(crate) elapsed_ms: u64,
 }
 
 /// The index and log time of a log entry.
@@ -95,8 +108,13 @@ impl SharedState {
     /// Creates the empty system state for a member of the cluster `name`.
     pub(crate) fn new(clock: Arc<dyn Clock>, name: &str, epoch: Epoch) -> Self {
         let position = LogPosition { index: Index(0), time: LogTime(0) };
-        let current =
-            AppliedState { state: State::default(), position, applied_at_ms: clock.now() };
+        let current = AppliedState {
+            state: State::default(),
+            position,
+            applied_at_ms: clock.now(),
+            previous_run: PreviousRun::default(),
+            earlier_isolation: Isolation::default(),
+        };
 
         Self {
             current: RwLock::new(current),
@@ -107,8 +125,6 @@ impl SharedState {
             status_changed: Notify::new(),
             clock,
             secrets: RwLock::new(None),
-            // 0 means that the member has no earlier run to catch up with.
-            applied_before_restart: AtomicU64::new(0),
             name: name.to_owned(),
             epoch: AtomicU64::new(epoch.0),
             cluster_id: Mutex::default(),
@@ -117,6 +133,7 @@ impl SharedState {
             capacity: Capacity::default(),
             snapshot_lock: tokio::sync::Mutex::default(),
             eviction_lock: tokio::sync::Mutex::default(),
+            session_setups: AtomicU64::new(0),
             views: Views::default(),
             slow_step_ms_max: AtomicU64::new(0),
             awaits_initial_version: AtomicBool::new(false),
@@ -125,30 +142,42 @@ impl SharedState {
         }
     }
 
-    /// Records that the member restarted with a log up to index `last`, all of which it may have
-    /// applied before the restart.
-    pub(crate) fn set_last_index_at_start(&self, last: Index) {
-        self.applied_before_restart.store(last.0, Ordering::Relaxed);
+    /// Records what the storage says about the time before the restart.
+    pub(crate) fn resume(&self, previous_run: PreviousRun, isolation: Isolation) {
+        let mut current = self.write();
+        current.previous_run = previous_run;
+        current.earlier_isolation = isolation;
+    }
+
+    /// Records a committed entry, which is needed only for the first of each term.
+    pub(crate) fn on_committed(&self, entry: EntryId) {
+        self.write().previous_run.on_committed(entry);
     }
 
     /// Records that this member has applied everything that was committed when it queried the
     /// leader.
     pub(crate) fn set_caught_up(&self) {
-        self.applied_before_restart.store(0, Ordering::Relaxed);
+        if self.may_be_behind_previous_run() {
+            self.write().previous_run = PreviousRun::default();
+        }
     }
 
-    /// Returns whether this member may have applied more entries before its restart than it has
-    /// applied now. That can happen after a power loss, because the commit index is stored without
-    /// fsync.
-    pub(crate) fn is_behind_previous_run(&self) -> bool {
-        // The last log index at startup, or 0 once the member has caught up with the leader.
-        let before = self.applied_before_restart.load(Ordering::Relaxed);
-        before > 0 && self.read().position.index.0 < before
+    /// Implements `Node::may_be_behind_previous_run`.
+    pub(crate) fn may_be_behind_previous_run(&self) -> bool {
+        let current = self.read();
+        current.position.index < current.previous_run.last.index
     }
 
     /// Returns whether this member may have applied the entry at `index` before it restarted.
     pub(crate) fn may_have_applied(&self, index: Index) -> bool {
-        index.0 <= self.applied_before_restart.load(Ordering::Relaxed)
+        index <= self.read().previous_run.last.index
+    }
+
+    /// Returns whether this member may have known before its restart that a session token with this
+    /// `key` and `subject` is revoked, although its state does not show that yet.
+    pub(crate) fn may_have_revoked(&self, key: u32, subject: Option<Subject>) -> bool {
+        let current = self.read();
+        current.previous_run.may_have_revoked(current.position.index, key, subject)
     }
 
     /// Registers the access rules of this member's HTTP API, in place of any earlier ones.
@@ -318,6 +347,17 @@ impl SharedState {
         LogTime(current.position.time.0.saturating_add(elapsed_ms))
     }
 
+    /// Returns for how long this member has had no entry, if session tokens depend on that time and a
+    /// leader would have sent one by now.
+    pub(crate) fn isolation(&self) -> Option<Isolation> {
+        let current = self.read();
+        current.state.keys.policy()?;
+
+        let elapsed_ms = self.elapsed_ms(&current);
+        (elapsed_ms > EXTRAPOLATION_MS_MAX)
+            .then_some(Isolation { index: current.position.index.0, elapsed_ms })
+    }
+
     /// Records the log time at which the next item in the application's state expires.
     pub(crate) fn set_app_expiry(&self, due: Option<Duration>) {
         // Round up: log time has whole milliseconds, and the clock entry must not come too early.
@@ -423,7 +463,10 @@ impl SharedState {
     }
 
     fn elapsed_ms(&self, current: &AppliedState) -> u64 {
-        self.clock.now().saturating_sub(current.applied_at_ms)
+        let earlier = current.earlier_isolation;
+        let earlier_ms =
+            if earlier.index == current.position.index.0 { earlier.elapsed_ms } else { 0 };
+        self.clock.now().saturating_sub(current.applied_at_ms).saturating_add(earlier_ms)
     }
 
     fn read(&self) -> RwLockReadGuard<'_, AppliedState> {
@@ -469,21 +512,6 @@ mod tests {
         pub(crate) fn for_test() -> Arc<Self> {
             Arc::new(Self::new(Arc::new(ManualClock::default()), "harbour", Epoch::FIRST))
         }
-    }
-
-    #[test]
-    fn restarted_member_lags_until_caught_up() {
-        let shared = SharedState::for_test();
-        assert!(!shared.is_behind_previous_run(), "an empty log");
-        shared.set_last_index_at_start(Index(5));
-        shared.set_applied(Index(4), LogTime(1));
-        assert!(shared.is_behind_previous_run());
-        shared.set_applied(Index(5), LogTime(1));
-        assert!(!shared.is_behind_previous_run());
-        shared.set_last_index_at_start(Index(9));
-        assert!(shared.is_behind_previous_run());
-        shared.set_caught_up();
-        assert!(!shared.is_behind_previous_run());
     }
 
     #[test]
