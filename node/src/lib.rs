@@ -254,8 +254,9 @@ pub mod health {
         Diagnosis, Problem, ProblemCode, Severity, Verdict,
     };
     #[doc(inline)]
-    pub use holm_runtime::cluster::error_cause::{ErrorCause, MemberCause};
+    pub use holm_runtime::cluster::disk_space::DiskSpace;
     #[doc(inline)]
+    pub use holm_runtime::cluster::error_cause::{ErrorCause, MemberCause};
     pub use holm_runtime::cluster::report::{
         ClusterReport, MemberReport, MemberResponse, StateReport,
     };

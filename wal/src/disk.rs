@@ -133,6 +133,11 @@ pub trait Disk: Send + Sync {
         Ok(self.list()?.iter().flat_map(|name| self.open(name)).map(|file| file.len()).sum())
     }
 
+    /// Returns the space that is left for new files, in bytes, or `None` if it is unknown.
+    fn free_bytes(&self) -> Option<u64> {
+        None
+    }
+
     /// Makes all creations, renames and removals durable.
     ///
     /// # Errors

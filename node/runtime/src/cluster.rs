@@ -7,6 +7,7 @@ pub mod certificate;
 pub(crate) mod control;
 pub mod description;
 pub mod diagnosis;
+pub mod disk_space;
 pub(crate) mod endorsement;
 pub mod error;
 pub mod error_cause;

@@ -9,6 +9,7 @@ pub(crate) use pressure::MemoryPressure;
 
 use crate::limits::BODIES_BYTES_MAX;
 use bytesize::ByteSize;
+use holm_runtime::cluster::disk_space::log_bytes;
 use holm_runtime::config::{Config, Storage};
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -24,10 +25,6 @@ const STACK_BYTES: u64 = 2 << 20;
 const EXTRA_THREADS: u64 = 16;
 /// The address space that a 32-bit process is assumed to have.
 const ADDRESS_SPACE_32_BIT_BYTES: u64 = 2 << 30;
-/// The log's first and last segment are partly used, and one segment is spare.
-const EXTRA_SEGMENTS: u64 = 3;
-/// The number of intervals between snapshots for which the log is kept.
-const RETAINED_LOG_INTERVALS: u64 = 2;
 /// The peak of the resident memory, in percent of the store's size.
 const RESIDENT_PEAK_PERCENT: u64 = 250;
 /// The same peak, as `RLIMIT_DATA` counts it.
@@ -105,11 +102,6 @@ pub(crate) fn bodies_bytes_max() -> usize {
     budget.clamp(BODIES_BYTES_MIN, BODIES_BYTES_MAX)
 }
 
-/// Returns the space that the log needs beside an empty store, in memory or on disk.
-pub(crate) const fn log_bytes(config: &Config) -> u64 {
-    EXTRA_SEGMENTS * config.segment_bytes + RETAINED_LOG_INTERVALS * config.snapshot_log_bytes
-}
-
 impl Kind {
     const fn name(self) -> &'static str {
         match self {
@@ -142,7 +134,11 @@ impl MemoryBound {
 
     /// Returns the part of this bound that a member takes with an empty store and no clients.
     fn baseline_bytes(self, config: &Config, cores: u64) -> u64 {
-        let log_bytes = if config.storage == Storage::Memory { log_bytes(config) } else { 0 };
+        let log_bytes = if config.storage == Storage::Memory {
+            log_bytes(config.segment_bytes, config.snapshot_log_bytes)
+        } else {
+            0
+        };
         self.fixed_bytes(cores) + log_bytes
     }
 

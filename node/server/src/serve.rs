@@ -123,7 +123,7 @@ async fn run_member(
 
     admin.gate.limits().make_room_for_long_polls(&mut config);
 
-    let store_limit = StoreLimit::new(http_options.store_bytes_max, &mut config, has_tls);
+    let store_limit = StoreLimit::new(http_options.store_bytes_max, &config, has_tls);
     let bootstrap_if_empty = bootstrap == Bootstrap::IfEmpty;
     let builder = http_options.node_builder(config).store_bytes_max(store_limit.bytes_max);
     let builder = if bootstrap == Bootstrap::Development {

@@ -10,7 +10,8 @@ pub struct StoreUsage {
     pub keys: u64,
     /// The store's size in bytes, as counted against the limit.
     pub bytes: u64,
-    /// The lowest limit among the members, in bytes. `None` if this member has no limit.
+    /// The size that fits into every member's memory and on the disks of a quorum, in bytes.
+    /// `None` if this member has no limit.
     pub limit_bytes: Option<u64>,
     /// The id of the member that has that limit.
     pub limit_node: Option<u64>,

@@ -77,10 +77,10 @@ async fn changed_limit_reaches_other_learner() {
         (admit_learner(&mut cluster, None).await, admit_learner(&mut cluster, None).await);
     let (first, second) = (cluster.open(first).await, cluster.open(second).await);
     for limit in [2_000, 3_000] {
-        first.handle().set_store_bytes_max(limit, holm::store::LimitCause::DiskSpace);
+        first.handle().set_store_limits(limit, holm::store::LimitCause::MemoryPressure, None);
         wait_until(async || second.store_usage().limit_bytes == Some(limit)).await;
     }
-    assert_eq!(second.store_usage().limit_cause, holm::store::LimitCause::DiskSpace);
+    assert_eq!(second.store_usage().limit_cause, holm::store::LimitCause::MemoryPressure);
     first.shutdown().await;
     let first = cluster.open(first.id()).await;
     wait_until(async || second.store_usage().limit_bytes == Some(2_000)).await;

@@ -92,16 +92,18 @@ fn fill_and_recover(mut cluster: TestCluster, mount_point: &Path) {
     cluster.json(1, &put(0));
     let ballast = mount_point.join("ballast");
     fill(&ballast);
-    // Not even the log fits any more, so the member stops limiting the store by its disk.
-    poll(|| usage(&cluster, 1), |it| it.limit_cause != LimitCause::DiskSpace);
-    let mut writes = (1..2_000).map(|number| (number, attempt(&cluster, &put(number)).unwrap()));
-    let (acknowledged, refused) = writes.find(|(_, it)| it.status != 200).expect("a full disk");
+
+    // The store may no longer grow, but overwrites still fill the log.
+    File::options().append(true).open(&ballast).unwrap().write_all(&vec![1; FREE_BYTES]).unwrap();
+    poll(|| usage(&cluster, 1), |it| it.limit_bytes == Some(0));
+    let overwrite = || attempt(&cluster, &ClientRequest::put("0", value(0), None)).unwrap();
+    let refused = (1..2_000).map(|_| overwrite()).find(|it| it.status != 200).expect("a full disk");
     // The entry that did not fit waits in memory, so its outcome is unknown.
     assert!(refused.is_retryable(), "{refused:?}");
     wait_for_disk(&cluster, DiskState::Full);
-    let next = attempt(&cluster, &put(acknowledged + 1)).unwrap();
+    let next = overwrite();
     assert!(next.status == 503 && String::from_utf8_lossy(&next.body).contains("disk"), "{next:?}");
-    assert_eq!(cluster.get(1, &(acknowledged - 1).to_string()).body, value(acknowledged - 1));
+    assert_eq!(cluster.get(1, "0").body, value(0));
 
     fs::remove_file(&ballast).expect("removed");
     poll(
@@ -109,12 +111,12 @@ fn fill_and_recover(mut cluster: TestCluster, mount_point: &Path) {
         |it| it.limit_cause == LimitCause::DiskSpace && !it.is_nearly_full(),
     );
     wait_for_disk(&cluster, DiskState::Ok);
-    for number in acknowledged..acknowledged + 20 {
+    for number in 1..20 {
         cluster.json(1, &put(number));
     }
     cluster.kill(1);
     cluster.restart(1);
-    for number in 0..acknowledged + 20 {
+    for number in 0..20 {
         assert_eq!(cluster.get(1, &number.to_string()).body, value(number), "write {number}");
     }
 }

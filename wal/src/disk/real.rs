@@ -230,6 +230,10 @@ impl Disk for RealDisk {
         Ok(names.iter().filter_map(|name| self.directory.handle.file_len(name).ok()?).sum())
     }
 
+    fn free_bytes(&self) -> Option<u64> {
+        self.directory.handle.free_bytes()
+    }
+
     fn sync_directory(&self) -> io::Result<()> {
         self.directory.sync()
     }

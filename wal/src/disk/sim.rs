@@ -294,8 +294,7 @@ impl Disk for Handle {
             return Err(io::ErrorKind::AlreadyExists.into());
         }
 
-        let used_bytes: u64 = device.inodes.values().map(|inode| inode.bytes.len() as u64).sum();
-        if bytes > 0 && used_bytes.saturating_add(bytes) > device.capacity {
+        if bytes > 0 && device.used_bytes().saturating_add(bytes) > device.capacity {
             return Err(io::ErrorKind::StorageFull.into());
         }
         let len = usize::try_from(bytes).map_err(|_| io::ErrorKind::StorageFull)?;
@@ -352,6 +351,11 @@ impl Disk for Handle {
 
     fn list(&self) -> io::Result<Vec<String>> {
         Ok(self.device()?.names.keys().cloned().collect())
+    }
+
+    fn free_bytes(&self) -> Option<u64> {
+        let device = self.device().ok()?;
+        (device.capacity < u64::MAX).then(|| device.capacity.saturating_sub(device.used_bytes()))
     }
 
     fn sync_directory(&self) -> io::Result<()> {

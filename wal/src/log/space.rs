@@ -39,6 +39,8 @@ pub(super) struct Demand {
     oversized_segment: Option<u32>,
     /// Whether [`Wal::release_space`] has begun, and has not returned `true` yet.
     is_releasing: bool,
+    /// The argument of [`Wal::limit_segment_growth`].
+    segment_bytes_max: Option<u64>,
 }
 
 impl Demand {
@@ -109,6 +111,12 @@ impl Wal {
         !self.demand.is_releasing
     }
 
+    /// Keeps new segments within `bytes` however high the write rate is, as on a disk that is
+    /// filling up. A segment is still as large as a single write needs.
+    pub const fn limit_segment_growth(&mut self, bytes: u64) {
+        self.demand.segment_bytes_max = Some(bytes);
+    }
+
     /// Updates the demand after a compaction has become durable.
     pub(super) fn on_compacted(&mut self) {
         let position = self.start_position();
@@ -133,7 +141,9 @@ impl Wal {
         let for_rate = self.demand.recent_bytes + unsynced_bytes;
 
         let log_bytes = self.end() - self.start_position() + self.demand.compacted_bytes;
-        self.options.segment_bytes_within(for_rate.max(log_bytes / SEGMENTS_PER_LOG))
+        let wanted = for_rate.max(log_bytes / SEGMENTS_PER_LOG);
+        self.options
+            .segment_bytes_within(wanted.min(self.demand.segment_bytes_max.unwrap_or(wanted)))
     }
 
     /// Describes the spare files that are worth keeping.

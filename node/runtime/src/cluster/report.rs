@@ -4,6 +4,7 @@
 use crate::cluster::access::AccessSummary;
 use crate::cluster::certificate::CertificateStatus;
 use crate::cluster::description::ClusterDescription;
+use crate::cluster::disk_space::DiskSpace;
 use crate::cluster::error_cause::{ErrorCause, MemberCause};
 use crate::cluster::fault_tolerance::{FaultTolerance, Situation};
 use crate::cluster::members::MemberRole;
@@ -22,7 +23,7 @@ use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 /// All that a member reports about itself. Returned by [`Node::report`](crate::Node::report).
 ///
 /// A field is empty if the member's version does not report it. A peer's report lacks the fields
-/// after `reload_error`.
+/// after `disk_space`.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 #[non_exhaustive]
@@ -50,11 +51,13 @@ pub struct MemberReport {
     /// Names the settings that the member has kept because it has rejected its latest reload.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub reload_error: Option<String>,
+    /// The space for the data directory, if its disk has a known size.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub disk_space: Option<DiskSpace>,
     /// The [name of the build](crate::NodeBuilder::build_name), and the version of Holm.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub build: Option<String>,
-    /// See [`Node::may_be_behind_previous_run`](crate::Node::may_be_behind_previous_run).
-    pub may_be_behind_previous_run: bool,
+
     /// The state machine, unless the member is a witness.
     #[serde(flatten)]
     pub state: Option<StateReport>,
@@ -117,6 +120,9 @@ pub struct StateReport {
     pub state_version: u32,
     /// The highest version that the member's build supports.
     pub supported_state_version: u32,
+    /// See [`Node::may_be_behind_previous_run`](crate::Node::may_be_behind_previous_run).
+    #[serde(default)]
+    pub may_be_behind_previous_run: bool,
     /// The current problem, if any. It is serialized as text, and is not deserialized.
     #[serde(serialize_with = "serialize_problem", skip_deserializing)]
     pub state_problem: Option<StateProblem>,

@@ -15,8 +15,8 @@
 //!
 //! Since 0.1.4, the response to a status call may end with a trailer:
 //! `255 │ causes of errors │ health of writes │ optional summary of access rules │ certificates │
-//! clusters │ since 0.1.5, optional error of a reload │ ignored`. An older version still decodes
-//! such a status, but not its URL.
+//! clusters │ since 0.1.5, optional error of a reload │ optional disk space │ ignored`. An older
+//! version still decodes such a status, but not its URL.
 
 use crate::cluster::capabilities::{Capabilities, Capability};
 use crate::cluster::certificate::REPORTED_CERTIFICATES_MAX;
@@ -147,6 +147,7 @@ pub(crate) fn encode_report(report: &MemberReport) -> Vec<u8> {
         &report.certificates[..report.certificates.len().min(REPORTED_CERTIFICATES_MAX)],
         &report.clusters,
         &report.reload_error,
+        report.disk_space,
     );
     postcard::to_extend(&trailer, encode_status(report)).expect("a trailer is always serializable")
 }
@@ -169,6 +170,7 @@ pub(crate) fn decode_report(response: &[u8]) -> Option<(MemberReport, u8)> {
         certificates: take_field(trailer).unwrap_or_default(),
         clusters: take_field(trailer).unwrap_or_default(),
         reload_error: take_field(trailer).flatten(),
+        disk_space: take_field(trailer).flatten(),
         status,
         page_url,
         ..MemberReport::default()

@@ -83,6 +83,8 @@ pub(crate) struct Context {
     pub(crate) system: Arc<SharedState>,
     pub(crate) metrics: Arc<MetricsRecorder>,
     pub(crate) report: SharedReport,
+    /// The limit that the disk's space sets on a segment, and on the log between two snapshots.
+    pub(crate) log_share_bytes: u64,
     pub(crate) files: FileQueue,
     pub(crate) schedule: Schedule,
     pub(crate) capabilities: CapabilityTable,
@@ -161,6 +163,7 @@ impl Context {
         report.write().state = (!config.is_witness()).then(StateReport::default);
 
         let context = Self {
+            log_share_bytes: u64::MAX,
             report,
             is_witness: config.is_witness(),
             schedule: Schedule::new(config.tick),

@@ -27,7 +27,7 @@ impl Log {
     /// Checks the log, gives back its surplus space, and saves the commit index.
     pub(crate) fn advance(&mut self, cx: &Context, committed: Index, now: u64) -> Result<(), Stop> {
         self.writer.check()?;
-        self.writer.release_space_if_quiet(cx, now);
+        self.writer.adjust_files(cx, now);
 
         // A shrinking log needs an fsync without any write, and one that found the disk full is
         // retried. Each fsync saves the commit index, so only a pause needs a job of its own.

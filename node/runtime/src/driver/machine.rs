@@ -5,6 +5,7 @@ pub(crate) mod clock_entries;
 pub(crate) mod export;
 pub(crate) mod identity;
 pub(crate) mod snapshots;
+mod space_monitor;
 pub(crate) mod state_monitor;
 
 use crate::config::stop::Stop;
@@ -16,6 +17,7 @@ use clock_entries::ClockEntries;
 use holm_wal::Snapshot;
 use identity::IdentityCheck;
 use snapshots::SnapshotManager;
+use space_monitor::SpaceMonitor;
 use state_monitor::StateMonitor;
 
 /// The interval at which a member without a leader saves the time that it has measured.
@@ -27,6 +29,7 @@ pub(crate) struct Machine {
     pub(crate) identity: IdentityCheck,
     pub(crate) clock_entries: ClockEntries,
     monitor: StateMonitor,
+    space: SpaceMonitor,
     /// The earliest clock reading for the next save of the isolation.
     next_isolation_ms: u64,
 }
@@ -47,13 +50,15 @@ impl Machine {
             identity,
             clock_entries: ClockEntries::default(),
             monitor,
+            space: SpaceMonitor::new(cx),
             next_isolation_ms: 0,
         }
     }
 
-    /// Checks the state machine's identity and health.
+    /// Checks the state machine's identity and health, and the space for its snapshots.
     pub(crate) fn advance(&mut self, cx: &mut Context) -> Result<(), Stop> {
         self.identity.advance(cx, &self.applier)?;
+        self.space.advance(cx, self.snapshots.usual_bytes());
 
         // The exporter saves copies of the database for other members.
         let exporter = self.snapshots.exporter.as_mut();

@@ -45,8 +45,8 @@ use crate::storage::links::{
 use crate::storage::member_files::MemberFiles;
 use crate::storage::open::corruption::open_or_repair;
 use crate::storage::open::{
-    OpenError, OpenedStorage, check_unformed, core_settings, create_raft, durable_state,
-    initial_system_state, is_formed, replica_error,
+    OpenError, OpenedStorage, check_unformed, core_settings, create_raft, initial_system_state,
+    is_formed, replica_error,
 };
 use crate::storage::previous_run;
 use crate::storage::promise::PromiseRecord;

@@ -5,6 +5,7 @@
 //! multi-step HTTP requests idempotent. A record is retained as long as an idempotency key.
 
 use crate::StateMachine;
+use crate::cluster::disk_space::DiskSpace;
 use crate::cluster::error::Error;
 use crate::cluster::members::{Attempt, Change, ChangeOptions, MembershipError};
 use crate::compat::records::{PutOutcome, RecordKey};
@@ -13,6 +14,7 @@ use crate::config::metrics::Distribution;
 use crate::handle::member::deadline::Deadline;
 use crate::handle::read::Consistency;
 use crate::handle::{Handle, Node, check_size};
+use crate::state::capacity::MemberLimits;
 use crate::state::envelope::{Body, Dedup, IdempotencyKey};
 use crate::state::replica;
 use crate::state::system::{Command, SharedState};
@@ -57,10 +59,15 @@ impl Handle {
         self.read_system(Consistency::Linearizable, |_, _| ()).await.map(|_| ())
     }
 
-    /// Changes the limit of a member that was opened with a limit on the size of the store.
-    pub fn set_store_bytes_max(&self, limit: u64, cause: LimitCause) {
-        let own_limit = [(self.id(), Some((limit, cause)))].into();
-        self.system.capacity.learn_limits(own_limit, [].into());
+    /// Changes the limits of a member that was opened with a limit on the size of the store.
+    pub fn set_store_limits(&self, bytes: u64, cause: LimitCause, disk_bytes: Option<u64>) {
+        let own = MemberLimits { memory: Some((bytes, cause)), disk_bytes };
+        self.system.capacity.learn_limits([(self.id(), own)].into(), [].into());
+    }
+
+    /// Returns the latest measurement of the member's disk.
+    pub fn disk_space(&self) -> Option<DiskSpace> {
+        self.report.read().disk_space
     }
 
     /// Returns how long the cluster remembers idempotency keys, in milliseconds of log time.

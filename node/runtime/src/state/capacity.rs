@@ -2,6 +2,7 @@
 //! and the growth that this member's writes in flight will add. None of this state is replicated.
 
 use crate::cluster::members::MemberRole;
+use holm_raft_core::quorum;
 use holm_state::usage::{LimitCause, StoreUsage};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering::{AcqRel, Acquire, Relaxed, Release};
@@ -10,8 +11,16 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 /// A size limit in bytes, and its cause.
 type Limit = (u64, LimitCause);
-/// The limit of each member, by member id. `None` stands for a member without a limit.
-pub(crate) type Limits = BTreeMap<u64, Option<Limit>>;
+/// The limits of each member, by member id.
+pub(crate) type Limits = BTreeMap<u64, MemberLimits>;
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct MemberLimits {
+    /// The limit from the member's setting or memory, beyond which it would crash.
+    pub(crate) memory: Option<Limit>,
+    /// The limit from its disk, beyond which it only stops writing until it has space again.
+    pub(crate) disk_bytes: Option<u64>,
+}
 
 /// The limits that this member has heard of, and the members among them.
 #[derive(Default)]
@@ -19,33 +28,51 @@ struct LimitTable {
     /// May include members that the local log does not contain yet, because a limit is announced
     /// only once.
     reported: Limits,
-    /// `None` until the members are known.
-    members: Option<BTreeSet<u64>>,
-    /// On the leader, the members that are offline, with their roles.
-    offline: BTreeMap<u64, MemberRole>,
+    /// Includes any witness. Empty until the members are known.
+    members: BTreeMap<u64, MemberRole>,
+    /// On the leader, the members that are offline.
+    offline: BTreeSet<u64>,
 }
 
 impl LimitTable {
-    /// Returns each member's limit on the store's size, or `None` if it has none that counts.
+    /// Returns the limits that count for each member.
     ///
     /// An offline voter must be able to return, so its configured limit (`StoreBytesMax`) still
-    /// counts. Neither a shortage of resources that it last reported nor an offline learner may
+    /// counts. Neither a shortage of memory that it last reported nor an offline learner may
     /// stop the cluster's growth.
-    fn of_members(&self) -> impl Iterator<Item = (u64, Option<Limit>)> {
-        let is_member = |node: &u64| self.members.as_ref().is_none_or(|ids| ids.contains(node));
-        let limits = self.reported.iter().map(|(node, limit)| match self.offline.get(node) {
-            None => (*node, *limit),
-            Some(MemberRole::Learner) => (*node, None),
-            Some(_) => (*node, limit.filter(|(_, cause)| *cause == LimitCause::StoreBytesMax)),
-        });
-        limits.filter(move |(node, _)| is_member(node))
+    fn of_members(&self) -> impl Iterator<Item = (u64, MemberLimits)> {
+        let is_member = |node: &u64| self.members.is_empty() || self.members.contains_key(node);
+        self.reported.iter().filter(move |(node, _)| is_member(node)).map(|(node, limits)| {
+            let counts = |(_, cause): &Limit| {
+                !self.offline.contains(node)
+                    || (self.is_voter(*node) && *cause == LimitCause::StoreBytesMax)
+            };
+            (*node, MemberLimits { memory: limits.memory.filter(counts), ..*limits })
+        })
     }
 
-    /// Returns the lowest limit, and the id of the member that has it.
+    fn is_voter(&self, node: u64) -> bool {
+        self.members.get(&node).is_some_and(|role| *role != MemberRole::Learner)
+    }
+
+    /// Returns the size that fits into every memory and on the disks of a quorum, and the id of the
+    /// member that sets it.
     fn lowest(&self) -> Option<(Limit, u64)> {
-        self.of_members()
-            .filter_map(|(node, limit)| Some((limit?, node)))
-            .min_by_key(|((bytes, _), _)| *bytes)
+        let of_memory = self.of_members().filter_map(|(node, limits)| Some((limits.memory?, node)));
+        of_memory.chain(self.of_quorum_disks()).min_by_key(|((bytes, _), _)| *bytes)
+    }
+
+    /// A witness, and a voter whose space is unknown, count as having enough.
+    fn of_quorum_disks(&self) -> Option<(Limit, u64)> {
+        let voters = self.members.keys().filter(|node| self.is_voter(**node));
+        let voter_count = voters.clone().count();
+        let dispensable_count = voter_count.checked_sub(quorum::majority(voter_count))?;
+
+        let mut disks: Vec<_> =
+            voters.filter_map(|node| Some((self.reported.get(node)?.disk_bytes?, *node))).collect();
+        disks.sort_unstable();
+        let (bytes, node) = *disks.get(dispensable_count)?;
+        Some(((bytes, LimitCause::DiskSpace), node))
     }
 }
 
@@ -57,7 +84,7 @@ pub(crate) struct Capacity {
     keys: AtomicU64,
     bytes: AtomicU64,
     limits: Mutex<LimitTable>,
-    /// The lowest of `limits`, or 0 if this member has no limit.
+    /// The one of `limits` that applies, or 0 if this member has no limit.
     limit: AtomicU64,
     member_count: AtomicU64,
     in_flight: AtomicU64,
@@ -91,7 +118,7 @@ impl Capacity {
         self.limit.load(Relaxed) != 0
     }
 
-    /// Returns the store's size, and the lowest of the members' limits with its member and cause.
+    /// Returns the store's size, and the limit that applies, with its member and cause.
     pub(crate) fn usage(&self) -> StoreUsage {
         let (limit, limit_node) = self.limits().lowest().unzip();
         let (limit_bytes, cause) = limit.unzip();
@@ -121,11 +148,11 @@ impl Capacity {
     }
 
     /// Ignores the size limits of all nodes other than `members`, which must include this member.
-    /// `offline` has the roles of the unreachable members, whose limits count only in part.
-    pub(crate) fn set_members(&self, members: BTreeSet<u64>, offline: BTreeMap<u64, MemberRole>) {
+    /// `offline` has the unreachable members, whose limits count only in part.
+    pub(crate) fn set_members(&self, members: BTreeMap<u64, MemberRole>, offline: BTreeSet<u64>) {
         let mut limits = self.limits();
         self.member_count.store(members.len() as u64, Relaxed);
-        limits.members = Some(members);
+        limits.members = members;
         limits.offline = offline;
         self.publish_limit(&limits);
     }
@@ -195,14 +222,35 @@ impl Drop for Charge<'_> {
 mod tests {
     use super::*;
 
-    fn of(node: u64, bytes: u64) -> (u64, Option<Limit>) {
-        (node, Some((bytes, LimitCause::StoreBytesMax)))
+    fn of(node: u64, bytes: u64) -> (u64, MemberLimits) {
+        (node, MemberLimits { memory: Some((bytes, LimitCause::StoreBytesMax)), disk_bytes: None })
+    }
+
+    fn voters(ids: &[u64]) -> BTreeMap<u64, MemberRole> {
+        ids.iter().map(|id| (*id, MemberRole::Voter)).collect()
+    }
+
+    #[test]
+    fn disks_limit_only_as_a_quorum() {
+        let limit = |disks: &[u64]| {
+            let capacity = capacity(100, &[1, 2, 3]);
+            for (node, bytes) in (1..).zip(disks) {
+                let limits = MemberLimits { disk_bytes: Some(*bytes), ..of(node, 100 * node).1 };
+                capacity.learn_limits([(node, limits)].into(), Limits::new());
+            }
+            capacity.usage().limit_bytes.unwrap()
+        };
+
+        assert_eq!(limit(&[0, 900, 900]), 100, "the memory of member 1 still counts");
+        assert_eq!(limit(&[0, 900, 50]), 50);
+        assert_eq!(limit(&[0, 900, 0]), 0);
+        assert_eq!(limit(&[10, 60]), 60, "member 3 is a witness");
     }
 
     fn capacity(limit: u64, members: &[u64]) -> Capacity {
         let capacity = Capacity::default();
         capacity.learn_limits([of(1, limit)].into(), Limits::new());
-        capacity.set_members(members.iter().copied().collect(), [].into());
+        capacity.set_members(voters(members), [].into());
         capacity
     }
 
@@ -236,13 +284,15 @@ mod tests {
         capacity.learn_limits([of(3, 200), of(4, 7)].into(), Limits::new());
         capacity.learn_limits([of(2, 90)].into(), [of(3, 50)].into());
         assert_eq!(limit(), Some((2, 90)), "member 3 has restarted with a higher limit");
-        capacity.set_members([1, 3].into(), [].into());
+        capacity.set_members(voters(&[1, 3]), [].into());
         assert_eq!(limit(), Some((1, 100)), "member 2 was removed");
-        capacity.set_members([1, 3, 4].into(), [].into());
+        capacity.set_members(voters(&[1, 3, 4]), [].into());
         assert_eq!(limit(), Some((4, 7)), "the limit arrived before the membership change");
-        capacity.set_members([1, 4].into(), [(4, MemberRole::Voter)].into());
+        capacity.set_members(voters(&[1, 4]), [4].into());
         assert_eq!(limit(), Some((4, 7)), "the setting of an offline voter");
-        capacity.learn_limits([(4, Some((7, LimitCause::DiskSpace)))].into(), Limits::new());
+        let short =
+            MemberLimits { memory: Some((7, LimitCause::MemoryPressure)), disk_bytes: None };
+        capacity.learn_limits([(4, short)].into(), Limits::new());
         assert_eq!(limit(), Some((1, 100)), "the shortage of an offline voter");
     }
 }

@@ -97,6 +97,10 @@ impl Disk for TrackedDisk {
         self.disk.used_bytes()
     }
 
+    fn free_bytes(&self) -> Option<u64> {
+        self.disk.free_bytes()
+    }
+
     fn sync_directory(&self) -> io::Result<()> {
         self.disk.sync_directory()
     }

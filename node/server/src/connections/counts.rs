@@ -92,7 +92,7 @@ fn count_all() -> Vec<(&'static str, [f64; 4])> {
 
     let cluster = runtime.block_on(Cluster::<Store>::start(MEMBERS));
     for node in cluster.nodes() {
-        node.handle().set_store_bytes_max(1 << 30, LimitCause::StoreBytesMax);
+        node.handle().set_store_limits(1 << 30, LimitCause::StoreBytesMax, None);
     }
     runtime.block_on(sleep(Duration::from_secs(5)));
     let leader = cluster[runtime.block_on(cluster.leader())].clone();

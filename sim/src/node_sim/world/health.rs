@@ -7,9 +7,12 @@ use super::member::{Member, configured};
 use super::network::Net;
 use super::older_builds::is_outdated;
 use super::separate;
+use super::slow_disk::sync_time;
 use crate::common::schedule::Mode;
 use crate::node_sim::checkers::confirmations;
+use crate::node_sim::checkers::restarts;
 use crate::node_sim::checkers::split_alarm::Histories;
+use crate::node_sim::context::conditions::is_witness;
 use crate::node_sim::context::disturbances::{Disturbances, Health};
 use crate::node_sim::context::state_faults::StateFaults;
 use crate::node_sim::context::{RunState, configurations};
@@ -98,9 +101,18 @@ pub(crate) async fn monitor(plan: Arc<Plan>, net: Net, members: Rc<Vec<Member>>)
         let hosts: Vec<_> = configured(&members).map(|member| &member.host).collect();
         sample(&net, &hosts, AnyNode::status);
         confirmations::sample();
+        members.iter().for_each(sample_applied);
         check_split_alarms(&mut histories, &members);
         sleep(plan.sample_interval()).await;
     }
+}
+
+fn sample_applied(member: &Member) {
+    let is_covered = !member.host.is_faulty()
+        && !is_witness(member.node)
+        && sync_time(member.node) <= Duration::from_secs(1);
+    let channel = member.host.state.handle().filter(|_| is_covered).map(|node| node.status());
+    restarts::sample(member.node, channel.as_ref().map(watch::Receiver::borrow).as_deref());
 }
 
 fn check_split_alarms(histories: &mut Histories, members: &[Member]) {

@@ -72,6 +72,10 @@ pub(super) enum NameChange {
 }
 
 impl Device {
+    pub(super) fn used_bytes(&self) -> u64 {
+        self.inodes.values().map(|inode| inode.bytes.len() as u64).sum()
+    }
+
     pub(super) fn new(seed: u64) -> Self {
         Self {
             rng_state: seed,

@@ -60,6 +60,12 @@ impl DirectoryHandle {
         Ok(FileType::from_raw_mode(stat.st_mode).is_symlink())
     }
 
+    /// Returns the space that an unprivileged process may use, if the file system has a fixed size.
+    pub(in crate::disk) fn free_bytes(&self) -> Option<u64> {
+        let stats = syscall(|| rustix::fs::fstatvfs(&self.0)).ok()?;
+        (stats.f_blocks > 0).then(|| stats.f_bavail.saturating_mul(stats.f_frsize))
+    }
+
     /// Fails if the file system reports fewer than `bytes` free bytes. Zero-filling would find that
     /// out only by filling the disk.
     pub(in crate::disk) fn check_free_space(&self, bytes: u64) -> io::Result<()> {

@@ -59,8 +59,12 @@ impl DirectoryHandle {
         Ok(syscall(|| fs::symlink_metadata(self.path.join(name)))?.is_symlink())
     }
 
+    pub(in crate::disk) fn free_bytes(&self) -> Option<u64> {
+        fs4::available_space(&self.path).ok()
+    }
+
     pub(in crate::disk) fn check_free_space(&self, bytes: u64) -> io::Result<()> {
-        let is_too_large = fs4::available_space(&self.path).is_ok_and(|free| free < bytes);
+        let is_too_large = self.free_bytes().is_some_and(|free| free < bytes);
         if is_too_large { Err(io::ErrorKind::StorageFull.into()) } else { Ok(()) }
     }
 

@@ -190,6 +190,7 @@ fn fill_gaps(report: &mut MemberReport, direct: &MemberReport) {
         report.clusters.clone_from(&direct.clusters);
     }
 
+    report.disk_space = report.disk_space.or(direct.disk_space);
     if report.reload_error.is_none() {
         report.reload_error.clone_from(&direct.reload_error);
     }

@@ -1,6 +1,9 @@
-//! Finds a built-in store that is full, or nearly so.
+//! Finds a built-in store or a disk that is full, or nearly so.
 
 use super::{Problem, ProblemCode, Severity};
+use crate::cluster::disk_space::DiskSpace;
+use crate::cluster::report::MemberReport;
+use crate::cluster::status::DiskState;
 use holm_state::usage::StoreUsage;
 
 /// The size of the largest value that the HTTP API accepts.
@@ -16,6 +19,23 @@ pub(super) fn find_full_store(store: &StoreUsage) -> Option<Problem> {
     store.is_nearly_full().then(|| {
         severity.problem_at(store.limit_node, ProblemCode::StoreFull, describe_store(store), hint)
     })
+}
+
+/// Reports a member that still writes, but may soon lack the space.
+pub(super) fn find_low_disk(report: &MemberReport) -> Option<Problem> {
+    let space = report.disk_space.filter(DiskSpace::is_low)?;
+    if report.status.disk.state == DiskState::Full {
+        return None;
+    }
+
+    let id = report.status.node;
+    let description = format!(
+        "member {id}: disk space is low, {} free for a state of {}",
+        format_size(space.free_bytes),
+        format_size(space.state_bytes)
+    );
+    let hint = "free disk space or enlarge the disk, before the member stops writing";
+    Some(Severity::Persistent.problem_at(id, ProblemCode::DiskLow, description, hint))
 }
 
 /// Describes the size of the store, and its limit.

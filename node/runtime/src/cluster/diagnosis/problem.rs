@@ -155,6 +155,8 @@ pub enum ProblemCode {
     StateMachine,
     /// A member's disk is full.
     DiskFull,
+    /// A member's disk is about to be full, or is too small for the state.
+    DiskLow,
     /// A member's disk does not complete a sync.
     DiskStalled,
     /// A member's disk is slow.

@@ -234,8 +234,9 @@ impl LogWriter {
         self.check()
     }
 
-    /// Shrinks the files of a log that has become quiet.
-    pub(crate) fn release_space_if_quiet(&mut self, cx: &Context, now: u64) {
+    /// Fits the log's files to the disk's space, and shrinks them if the log has become quiet.
+    pub(crate) fn adjust_files(&mut self, cx: &Context, now: u64) {
+        self.wal.limit_segment_growth(cx.log_share_bytes);
         self.space.release_if_quiet(cx, &mut self.wal, now);
     }
 

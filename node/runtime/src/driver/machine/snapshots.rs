@@ -252,6 +252,12 @@ impl SnapshotManager {
             && self.newest.as_ref().is_some_and(|newest| !is_checkpoint(&newest.data))
     }
 
+    /// Returns the size of the newest snapshot, or 0 for an image, which is soon replaced.
+    pub(crate) fn usual_bytes(&self) -> u64 {
+        let newest = self.newest.as_ref().filter(|_| !self.newest_has_image());
+        newest.map_or(0, |newest| newest.data.len() as u64)
+    }
+
     /// Returns the metadata of a snapshot that ends at the index `last`.
     fn meta_at(&self, cx: &Context, log: &LogWriter, last: Index) -> Result<SnapshotMeta, Stop> {
         match self.newest.as_ref().filter(|newest| newest.meta.last.index == last) {
@@ -347,8 +353,9 @@ impl SnapshotManager {
         bug!(SnapshotsTooFrequent => if new_entries > 1 && cx.ticks() >= self.retry_at {
             return true;
         });
+        let bytes_max = cx.config.snapshot_log_bytes.min(cx.log_share_bytes);
         let exceeds_threshold = new_entries >= cx.config.snapshot_entries
-            || limit::is_hit(Limit::SnapshotLogBytes, bytes >= cx.config.snapshot_log_bytes);
+            || limit::is_hit(Limit::SnapshotLogBytes, bytes >= bytes_max);
         let has_grown_enough = exceeds_threshold
             && self.newest.as_ref().is_none_or(|newest| bytes >= log_bytes_min(newest));
 

@@ -52,7 +52,7 @@ impl Handle {
         report.access = self.system.access_summary();
         report.fault_tolerance = self.fault_tolerance();
         if let Some(state) = &mut report.state {
-            report.may_be_behind_previous_run = self.system.may_be_behind_previous_run();
+            state.may_be_behind_previous_run = self.system.may_be_behind_previous_run();
             state.state_version = self.system.version();
             state.supported_state_version = self.supported_state_version();
             report.store = (self.machine.name == STORE_NAME).then(|| self.system.capacity.usage());

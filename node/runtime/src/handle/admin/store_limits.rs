@@ -9,7 +9,7 @@ use crate::cluster::error::Size;
 use crate::cluster::members::{Member, MemberRole};
 use crate::config::time::millis;
 use crate::handle::Handle;
-use crate::state::capacity::Limits;
+use crate::state::capacity::{Limits, MemberLimits};
 use holm_state::usage::LimitCause;
 use serde::{Deserialize, Deserializer, Serialize};
 use std::collections::BTreeMap;
@@ -26,26 +26,36 @@ pub(crate) struct Announcement {
     /// Version 0.1.2 ignores this field, and does not send it.
     #[serde(deserialize_with = "or_empty")]
     causes: BTreeMap<u64, LimitCause>,
+    /// Up to 0.1.4, a member has only its lowest limit, and ignores this field.
+    #[serde(deserialize_with = "or_empty")]
+    disk_bytes: BTreeMap<u64, u64>,
 }
 
-fn or_empty<'de, D: Deserializer<'de>>(input: D) -> Result<BTreeMap<u64, LimitCause>, D::Error> {
+fn or_empty<'de, D: Deserializer<'de>, T: Deserialize<'de>>(
+    input: D,
+) -> Result<BTreeMap<u64, T>, D::Error> {
     BTreeMap::deserialize(input).or_else(|_| Ok(BTreeMap::new()))
 }
 
 impl Announcement {
     fn new(limits: &Limits) -> Self {
-        let bytes = limits.iter().map(|(node, limit)| (*node, limit.map(|(bytes, _)| bytes)));
+        let bytes = limits.iter().map(|(node, own)| (*node, own.memory.map(|(bytes, _)| bytes)));
         let causes =
-            limits.iter().filter_map(|(node, limit)| limit.map(|(_, cause)| (*node, cause)));
-        Self { bytes: bytes.collect(), causes: causes.collect() }
+            limits.iter().filter_map(|(node, own)| own.memory.map(|(_, cause)| (*node, cause)));
+        let disk_bytes = limits.iter().filter_map(|(node, own)| Some((*node, own.disk_bytes?)));
+        Self { bytes: bytes.collect(), causes: causes.collect(), disk_bytes: disk_bytes.collect() }
     }
 
     fn into_limits(self) -> Limits {
-        let cause = |node| self.causes.get(node).copied().unwrap_or_default();
-        self.bytes
-            .iter()
-            .map(|(node, limit)| (*node, limit.map(|bytes| (bytes, cause(node)))))
-            .collect()
+        let of_member =
+            |node, bytes: Option<u64>| match self.causes.get(node).copied().unwrap_or_default() {
+                LimitCause::DiskSpace => MemberLimits { memory: None, disk_bytes: bytes },
+                cause => MemberLimits {
+                    memory: bytes.map(|bytes| (bytes, cause)),
+                    disk_bytes: self.disk_bytes.get(node).copied(),
+                },
+            };
+        self.bytes.iter().map(|(node, bytes)| (*node, of_member(node, *bytes))).collect()
     }
 }
 
@@ -64,6 +74,10 @@ impl Announcer {
     pub(crate) async fn announce_changes(&mut self, node: &Handle) {
         let now = Instant::now();
         let Ok(members) = node.members_local().await else { return };
+        let roles = members.members.iter().map(|member| (member.node, member.standing));
+        let mut roles: BTreeMap<_, _> = roles.collect();
+        roles.entry(node.id()).or_insert(MemberRole::Learner);
+
         let members = members.without_witness();
         let me = node.id();
         let capacity = &node.system.capacity;
@@ -77,9 +91,8 @@ impl Announcer {
         // The leader marks offline members, so that an absent learner does not limit the store.
         let is_leader = members.leader == Some(me);
         let peers = members.members.iter().filter(|member| member.node != me);
-        let offline = peers.clone().filter(|peer| is_leader && !peer.route().is_connected());
-        let offline = offline.map(|peer| (peer.node, peer.standing)).collect();
-        capacity.set_members(peers.map(|peer| peer.node).chain([me]).collect(), offline);
+        let offline = peers.filter(|peer| is_leader && !peer.route().is_connected());
+        capacity.set_members(roles, offline.map(|peer| peer.node).collect());
 
         let mut limits = capacity.known_limits();
         self.warn_about_learner(&members.members, &limits);
@@ -97,7 +110,7 @@ impl Announcer {
     /// because the lowest limit applies to the whole cluster.
     fn warn_about_learner(&mut self, members: &[Member], limits: &Limits) {
         let limit_and_id = |member: &Member| {
-            let (bytes, _) = limits.get(&member.node).copied().flatten()?;
+            let (bytes, _) = limits.get(&member.node)?.memory?;
             Some((bytes, member.node))
         };
         let learners = members.iter().filter(|member| member.standing == MemberRole::Learner);
@@ -145,7 +158,11 @@ async fn announce(node: &Handle, to: u64, limits: &Limits) -> Option<u64> {
 
     // A member without a limit never announces that, so infer it from the missing entry.
     let reported = response.map(Announcement::into_limits).unwrap_or_default();
-    let current = if reported.contains_key(&to) { Limits::new() } else { [(to, None)].into() };
+    let current = if reported.contains_key(&to) {
+        Limits::new()
+    } else {
+        [(to, MemberLimits::default())].into()
+    };
 
     // The reported limits only fill gaps, because a later announcement may have overtaken them.
     node.system.capacity.learn_limits(current, reported);
@@ -193,19 +210,26 @@ mod tests {
     }
 
     #[test]
-    fn causes_are_optional_in_both_directions() {
-        let limits = |cause| Limits::from([(1, Some((9, cause)))]);
-        let released = [1, 1, 1, 9];
-        let decoded: Announcement = postcard::from_bytes(&released).unwrap();
-        assert_eq!(decoded.into_limits(), limits(LimitCause::StoreBytesMax));
-        let encoded = postcard::to_stdvec(&Announcement::new(&limits(LimitCause::DiskSpace)));
-        assert_eq!(encoded.unwrap(), [&released[..], &[1, 1, 0]].concat());
+    fn later_fields_are_optional_in_both_directions() {
+        let decode = |bytes| postcard::from_bytes::<Announcement>(bytes).unwrap().into_limits();
+        let limits = |memory, disk_bytes| Limits::from([(1, MemberLimits { memory, disk_bytes })]);
+        assert_eq!(
+            decode(&[1, 1, 1, 9]),
+            limits(Some((9, LimitCause::StoreBytesMax)), None),
+            "0.1.2"
+        );
+        assert_eq!(decode(&[1, 1, 1, 9, 1, 1, 0]), limits(None, Some(9)), "0.1.4");
+
+        let both = limits(Some((9, LimitCause::MemoryPressure)), Some(7));
+        let encoded = postcard::to_stdvec(&Announcement::new(&both)).unwrap();
+        assert_eq!(encoded, [1, 1, 1, 9, 1, 1, 1, 1, 1, 7]);
+        assert_eq!(decode(&encoded), both);
     }
 
     #[test]
     fn only_changes_are_announced() {
         let (mut members, limits, start) =
-            (members(), Limits::from([(1, Some((9, LimitCause::DiskSpace)))]), Instant::now());
+            (members(), Limits::from([(1, MemberLimits::default())]), Instant::now());
         let mut announcer = Announcer::default();
         assert_eq!(announcer.recipients(3, &members, &limits, start), [1, 2], "from a learner");
         assert_eq!(announcer.recipients(1, &members, &limits, start), [2, 3, 4]);
@@ -215,6 +239,6 @@ mod tests {
         members[2].reached_for_ms = 100;
         assert_eq!(announcer.recipients(1, &members, &limits, later), [3], "it has reconnected");
         members[3].reached = "not connected".into();
-        assert_eq!(announcer.recipients(1, &members, &[(1, None)].into(), later), [2, 3]);
+        assert_eq!(announcer.recipients(1, &members, &Limits::new(), later), [2, 3]);
     }
 }

@@ -1,5 +1,5 @@
 //! Admission control for the built-in store: a member rejects a command that would grow the store
-//! beyond the lowest size limit among the members.
+//! beyond any member's memory, or beyond the disks of a quorum.
 //!
 //! Members have different limits and versions, so `apply` can't enforce a limit deterministically.
 //! The proposing member checks each command instead, in one of two ways:
@@ -145,14 +145,14 @@ fn log_usage(capacity: &Capacity, node: u64) {
         tracing::warn!(node, "the store is {}; {hint}", describe());
     } else if percent < ALL_CLEAR_PERCENT && capacity.has_warned.swap(false, Relaxed) {
         capacity.has_rejected.store(false, Relaxed);
-        tracing::info!(node, "the store has shrunk, and is now {}", describe());
+        tracing::info!(node, "the store has room again, and is {}", describe());
     }
 }
 
 /// Sets this member's limit, and spawns the task that exchanges limits with other members and logs
 /// when the store is nearly full.
 pub(crate) fn spawn_limit_monitor(node: &Handle, limit: u64) {
-    node.set_store_bytes_max(limit, LimitCause::StoreBytesMax);
+    node.set_store_limits(limit, LimitCause::StoreBytesMax, None);
 
     let weak = WeakHandle::downgrade(node);
     tokio::task::spawn(async move {

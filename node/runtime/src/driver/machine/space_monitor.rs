@@ -1,0 +1,84 @@
+//! Measures the disk's space, which other programs may take at any time.
+
+use crate::cluster::disk_space::DiskSpace;
+use crate::cluster::error::Size;
+use crate::driver::context::Context;
+use holm_wal::Disk;
+use std::io;
+use std::sync::Arc;
+use tokio::sync::oneshot::{self, error::TryRecvError};
+
+const SAMPLE_INTERVAL_MS: u64 = 1_000;
+
+pub(crate) struct SpaceMonitor {
+    /// The next housekeeping collects the result, so that an idle member need not wake for it.
+    job: Option<oneshot::Receiver<Option<DiskSpace>>>,
+    next_sample_ms: u64,
+}
+
+impl SpaceMonitor {
+    /// Takes the first measurement on this thread, so that it precedes the first write.
+    pub(crate) fn new(cx: &mut Context) -> Self {
+        let space = measure(&*cx.env.disk).unwrap_or_default();
+        publish(cx, space, 0);
+        Self { job: None, next_sample_ms: 0 }
+    }
+
+    /// Publishes the latest measurement, and starts the next one if it is due.
+    pub(crate) fn advance(&mut self, cx: &mut Context, snapshot_bytes: u64) {
+        if let Some(job) = &mut self.job {
+            match job.try_recv() {
+                Err(TryRecvError::Empty) => return,
+                Err(TryRecvError::Closed) => {}
+                Ok(space) => publish(cx, space, snapshot_bytes),
+            }
+            self.job = None;
+        }
+
+        let now = cx.env.clock.now();
+        if now >= self.next_sample_ms {
+            self.next_sample_ms = now + SAMPLE_INTERVAL_MS;
+            let (sender, receiver) = oneshot::channel();
+            self.job = Some(receiver);
+
+            let disk = Arc::clone(&cx.env.disk);
+            let job = move || measure(&*disk).map(|space| _ = sender.send(space));
+            cx.env.disk.run(Box::new(job), Box::new(drop));
+        }
+    }
+}
+
+/// Returns `None` for a disk without a known size. This function blocks.
+fn measure(disk: &dyn Disk) -> io::Result<Option<DiskSpace>> {
+    let before = disk.used_bytes()?;
+    let Some(free_bytes) = disk.free_bytes() else { return Ok(None) };
+
+    // A file that has come or gone meanwhile would count twice or not at all.
+    let used_bytes = disk.used_bytes()?;
+    if used_bytes != before {
+        return Err(io::ErrorKind::Interrupted.into());
+    }
+    Ok(Some(DiskSpace { free_bytes, used_bytes, ..DiskSpace::default() }))
+}
+
+fn publish(cx: &mut Context, space: Option<DiskSpace>, snapshot_bytes: u64) {
+    let store_bytes = cx.system.capacity.usage().bytes;
+    let state_bytes = if store_bytes > 0 { store_bytes } else { snapshot_bytes };
+    let space = space.map(|space| {
+        DiskSpace { state_bytes, ..space }
+            .with_limit(cx.config.segment_bytes, cx.config.snapshot_log_bytes)
+    });
+
+    cx.log_share_bytes = space.map_or(u64::MAX, |space| space.log_share_bytes());
+    let previous = std::mem::replace(&mut cx.report.write().disk_space, space);
+
+    let node = cx.config.node;
+    match (previous.filter(DiskSpace::is_low), space.filter(DiskSpace::is_low)) {
+        (None, Some(space)) => {
+            let free = Size(space.free_bytes);
+            tracing::warn!(node, "the disk has only {free} free; free some space, or enlarge it");
+        }
+        (Some(_), None) => tracing::info!(node, "the disk has enough space again"),
+        _ => {}
+    }
+}
