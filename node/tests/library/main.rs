@@ -25,6 +25,7 @@ mod events;
 mod expiry;
 mod failover;
 mod first_start;
+mod full_cluster;
 mod idle;
 mod leadership;
 mod learners;

@@ -79,7 +79,7 @@ impl Core {
     /// acknowledged, even if it is lost, or a later one that a peer has committed.
     pub(crate) fn last_required(&self) -> EntryId {
         bug!(LostEntriesIgnoredInElections => return self.log.last());
-        self.log.last().max(self.last_lost()).max(self.last_committed_by_peers())
+        self.last_kept().max(self.last_lost()).max(self.last_committed_by_peers())
     }
 
     /// Returns the last entry that was lost to corruption, or zero outside a repair.

@@ -336,6 +336,14 @@ impl Core {
         !self.is_witness()
     }
 
+    /// Returns the last entry, apart from uncommitted ones that a full disk has refused. A restart
+    /// would drop those too. If they counted, a member that can't campaign would refuse all others.
+    pub(crate) fn last_kept(&self) -> EntryId {
+        let kept =
+            self.writes.first_held_index().map(|first| first.prev().max(self.log.committed()));
+        kept.and_then(|index| self.log.id(index)).unwrap_or(self.log.last())
+    }
+
     /// Whether the log ends before an entry that this member has lost, or a peer has committed.
     fn lacks_entries(&self) -> bool {
         self.log.last() < self.last_required()
@@ -357,6 +365,9 @@ impl Core {
 
     /// Votes for `candidate`, resets the election timer, and responds once the vote is durable.
     fn grant_vote(&mut self, candidate: MemberId) {
+        // The candidate may lack the entries after `last_kept`, so no earlier leader may commit them.
+        self.writes.cancel_held_acknowledgements();
+
         if self.vote.is_none() {
             self.vote = Some(candidate);
             let mut hard_state = self.hard_state();

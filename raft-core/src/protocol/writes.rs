@@ -22,6 +22,9 @@ use alloc::vec::Vec;
 const WAITING_MESSAGES_MAX: usize = 64;
 /// The interval in ticks between retries of a write that a full disk refused, about one heartbeat.
 const RETRY_TICKS: u64 = 3;
+/// The interval grows to about this part of the time for which the disk has been full.
+const RETRY_AGE_DIVISOR: u64 = 8;
+const RETRY_TICKS_MAX: u64 = 32 * RETRY_TICKS;
 /// A leader transfers leadership once its disk has been full for this many ticks, which allows for
 /// one failed retry.
 pub(crate) const FULL_DISK_TRANSFER_TICKS: u64 = RETRY_TICKS + 1;
@@ -347,8 +350,9 @@ impl Writes {
         match self.space {
             DiskSpace::Available => NO_DEADLINE,
             DiskSpace::Full { since, .. } => {
-                let waited_ticks = (self.ticks - since) % RETRY_TICKS;
-                u32::try_from(RETRY_TICKS - waited_ticks).unwrap_or(NEXT_TICK)
+                let full_ticks = self.ticks - since;
+                let interval = retry_interval_ticks(full_ticks);
+                u32::try_from(interval - full_ticks % interval).unwrap_or(NEXT_TICK)
             }
             DiskSpace::Retried { .. } => NEXT_TICK,
         }
@@ -371,6 +375,20 @@ impl Writes {
     /// Returns the last log index in the writes issued so far.
     pub(crate) const fn written(&self) -> Index {
         self.written
+    }
+
+    /// Returns the first of the entries that wait in memory because the disk is full.
+    pub(crate) fn first_held_index(&self) -> Option<Index> {
+        self.next.entries.first().filter(|_| self.is_full()).map(|entry| entry.id.index)
+    }
+
+    /// Drops the queued acknowledgements of those entries.
+    pub(crate) fn cancel_held_acknowledgements(&mut self) {
+        let Some(first) = self.first_held_index() else { return };
+        self.next.then.retain(
+            |message| !matches!(message.body, Body::Appended { matched } if matched >= first),
+        );
+        self.pending_ack = None;
     }
 
     /// Returns the entry at `index` if the entry is waiting in the next write.
@@ -431,6 +449,12 @@ impl Writes {
     }
 }
 
+/// Returns the time between retries. It doubles, so that a disk that stays full costs little.
+fn retry_interval_ticks(full_ticks: u64) -> u64 {
+    let factor = (full_ticks / (RETRY_AGE_DIVISOR * RETRY_TICKS)).max(1);
+    (RETRY_TICKS << factor.ilog2()).min(RETRY_TICKS_MAX)
+}
+
 /// The core's knowledge of whether the disk is full.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 enum DiskSpace {
@@ -485,11 +509,13 @@ impl DiskSpace {
     }
 
     /// Advances to tick `now`. While the disk is full, allows a retry of the whole pending write
-    /// every `RETRY_TICKS`. The disk counts as available again if nothing is left to retry, or if
+    /// at growing intervals. The disk counts as available again if nothing is left to retry, or if
     /// the retry was not refused.
-    const fn tick(&mut self, now: u64, has_pending_write: bool) {
+    fn tick(&mut self, now: u64, has_pending_write: bool) {
         *self = match *self {
-            Self::Full { since, .. } if (now - since).is_multiple_of(RETRY_TICKS) => {
+            Self::Full { since, .. }
+                if (now - since).is_multiple_of(retry_interval_ticks(now - since)) =>
+            {
                 if has_pending_write {
                     Self::Full { since, writable: Writable::All }
                 } else {

@@ -8,6 +8,7 @@ use crate::log::append::Batch;
 use crate::log::format::{PREAMBLE_BYTES, Record, Retention};
 use crate::log::segment::creation_error;
 use crate::log::{Options, Wal};
+use holm_raft_core::EntryKind;
 use std::ops::RangeInclusive;
 
 /// The distribution of a batch over the active segment and new ones.
@@ -135,10 +136,18 @@ impl Wal {
     }
 
     /// The number of bytes that the batch must leave free in its last segment if no spare file
-    /// remains. The reserve keeps hard states writable on a full disk, so only a batch with entries
-    /// has to respect it.
+    /// remains. The reserve keeps hard states writable on a full disk.
     pub(super) fn reserved_bytes_for(&self, batch: &Batch<'_>) -> usize {
-        if batch.entries.is_empty() { 0 } else { self.reserved_bytes }
+        // Reads wait for a new leader's empty entry, which therefore gets a part of the reserve. So
+        // do the entries that a follower needs before it, but they must leave space for new terms.
+        let empty_count =
+            batch.entries.iter().filter(|entry| entry.kind == EntryKind::Noop).count();
+        match batch.entries.len() {
+            0 => 0,
+            count if count == empty_count => self.reserved_bytes / 4,
+            _ if empty_count > 0 => self.reserved_bytes / 2,
+            _ => self.reserved_bytes,
+        }
     }
 }
 
