@@ -13,7 +13,7 @@ pub mod settings;
 pub mod setup;
 pub mod stop;
 pub mod text;
-pub(crate) mod time;
+pub mod time;
 pub mod units;
 
 use crate::cluster::topology::{Island, Member, Topology};

@@ -3,18 +3,21 @@
 //! no use on an isolated network.
 
 pub mod expiry;
+mod start_dates;
 mod x509;
 
 use crate::file::{secrets, text};
 use holm_runtime::cluster::certificate::CertificateStatus;
 use holm_runtime::cluster::topology::FileError;
-use rustls::client::WantsClientCert;
+use rustls::client::danger::ServerCertVerifier;
+use rustls::client::{WantsClientCert, WebPkiServerVerifier};
 use rustls::crypto::CryptoProvider;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::server::WebPkiClientVerifier;
 use rustls::version::TLS13;
 use rustls::{ClientConfig, ConfigBuilder, RootCertStore, ServerConfig};
+use start_dates::AnyStartDate;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -66,9 +69,8 @@ pub(crate) fn server_config(
 
             let roots = Arc::new(roots.config);
             let verifier = WebPkiClientVerifier::builder_with_provider(roots, provider()).build();
-            builder.with_client_cert_verifier(
-                verifier.map_err(|error| invalid_file(labels.ca, path, &error))?,
-            )
+            let verifier = verifier.map_err(|error| invalid_file(labels.ca, path, &error))?;
+            builder.with_client_cert_verifier(Arc::new(AnyStartDate(verifier)))
         }
     };
 
@@ -110,7 +112,13 @@ pub fn untrusting_config() -> ClientConfig {
 fn client_builder(roots: RootCertStore) -> ConfigBuilder<ClientConfig, WantsClientCert> {
     let builder = ClientConfig::builder_with_provider(provider());
     let builder = builder.with_protocol_versions(&[&TLS13]).expect("ring has what TLS 1.3 needs");
-    builder.with_root_certificates(roots)
+    if roots.is_empty() {
+        return builder.with_root_certificates(roots);
+    }
+
+    let verifier = WebPkiServerVerifier::builder_with_provider(roots.into(), provider()).build();
+    let verifier: Arc<dyn ServerCertVerifier> = verifier.expect("there are roots, and no CRLs");
+    builder.dangerous().with_custom_certificate_verifier(Arc::new(AnyStartDate(verifier)))
 }
 
 // Since 0.23.48, rustls deprecates ring for its lack of post-quantum algorithms. The alternative

@@ -1,6 +1,8 @@
 //! `holm cert`, and the certificate authority that `holm init --tls` creates.
 
+use super::output::print_error;
 use super::{Failure, print};
+use holm_runtime::config::time::PLAUSIBLE_FROM;
 use holm_server::file::secrets::read_private_file;
 use holm_server::setup::{create_private_directory, write_new};
 use rcgen::{
@@ -14,7 +16,6 @@ use zeroize::Zeroizing;
 
 const DAY: Duration = Duration::from_hours(24);
 const CA_DAYS: u32 = 7_305;
-/// macOS rejects server certificates that are valid for more than 825 days.
 const CERTIFICATE_DAYS: u32 = 730;
 /// The first line of the key file. With another CA's key, certificates would name the wrong issuer.
 const KEY_HEADER: &str = "# The private key of a Holm CA. Keep it secret; no member needs it.";
@@ -50,6 +51,7 @@ pub(super) fn run(CertAction::New { ca_key, host, dir }: &CertAction) -> Result<
     let key = KeyPair::from_pem(&text).ok().filter(|_| text.contains(KEY_HEADER));
     let key = key.ok_or_else(|| format!("{} is not a Holm CA's key; {hint}", ca_key.display()))?;
 
+    warn_of_wrong_clock();
     let expiry = Authority(key).issue(host, dir)?;
     print(
         format!("created tls.pem and tls.key in {}, valid until {expiry}\n", dir.display())
@@ -63,6 +65,7 @@ pub(super) struct Authority(KeyPair);
 impl Authority {
     /// Generates a CA, and writes its private key and its certificate to new files.
     pub(super) fn create(key: &Path, certificate: &Path) -> Result<Self, Failure> {
+        warn_of_wrong_clock();
         let ca = Self(KeyPair::generate()?);
         let pem = Zeroizing::new(ca.0.serialize_pem());
         write_new(key, Zeroizing::new(format!("{KEY_HEADER}\n{}", *pem)).as_bytes())?;
@@ -130,10 +133,41 @@ fn base_params(
     let mut params = CertificateParams::new(hosts)?;
     params.distinguished_name.push(DnType::CommonName, name);
 
-    let now =
-        rcgen::date_time_ymd(1970, 1, 1) + SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
-    // Backdating tolerates clients whose clocks are behind.
-    params.not_before = now - DAY;
-    params.not_after = now + DAY * days;
+    // A machine may boot in 1970, and with a private CA a start date protects nothing.
+    params.not_before = rcgen::date_time_ymd(1970, 1, 1);
+    params.not_after = params.not_before + expiry(wall_time(), days);
     Ok(params)
+}
+
+/// Returns the end of a validity of `days`, as the time since 1970. If the clock is wrong, the true
+/// date may be years later, and only the longest validity is sure to cover it.
+fn expiry(now: Duration, days: u32) -> Duration {
+    if now < PLAUSIBLE_FROM { PLAUSIBLE_FROM + DAY * CA_DAYS } else { now + DAY * days }
+}
+
+fn warn_of_wrong_clock() {
+    if wall_time() < PLAUSIBLE_FROM {
+        print_error(
+            "this machine's clock is wrong, so new certificates are valid for 20 years; for the \
+             usual two, set the clock and run `holm cert new`",
+        );
+    }
+}
+
+fn wall_time() -> Duration {
+    SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn certificate_from_wrong_clock_is_valid_years_later() {
+        let today = PLAUSIBLE_FROM + 1_000 * DAY;
+        for clock in [Duration::ZERO, PLAUSIBLE_FROM - 200 * DAY, today - 200 * DAY] {
+            assert!(expiry(clock, CERTIFICATE_DAYS) > today, "{clock:?}");
+        }
+        assert_eq!(expiry(today, CERTIFICATE_DAYS), today + 730 * DAY);
+    }
 }

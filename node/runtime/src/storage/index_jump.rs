@@ -6,6 +6,7 @@
 //! microseconds. That index exceeds all earlier ones, provided that the cluster has averaged fewer
 //! than a million changes per second.
 
+use crate::config::time::PLAUSIBLE_FROM;
 use holm_raft_core::{EntryId, Index, Term, bug};
 use std::time::Duration;
 
@@ -20,8 +21,6 @@ const CLOCK_MAX: u64 = 1 << 52;
 /// The highest first index of an epoch. It leaves 2⁴⁴ indexes below 2⁵³, the limit up to which JSON
 /// numbers (doubles) are exact.
 const INDEX_MAX: u64 = (1 << 53) - (1 << 44);
-/// The start of 2025, which precedes all releases. An earlier time indicates a wrong clock.
-const PLAUSIBLE_FROM: Duration = Duration::from_secs(1_735_689_600);
 
 /// Returns the id of the entry after which the log continues in a new epoch, given the highest term
 /// and index that are still known. Terms are fencing tokens too, so the term jumps to the same

@@ -49,8 +49,8 @@ pub fn check_certificate(certificate: &CertificateStatus, now: SystemTime) -> Op
 
     let name = if subject.is_empty() { String::new() } else { format!(" ({subject})") };
     let description = format!("certificate {position} in {setting}{name} {state}");
-    let is_valid = (not_before..=not_after).contains(&now);
-    let locks_out_clients = !is_valid && setting == CERT_SETTING;
+    // Holm's own clients ignore the start date.
+    let locks_out_clients = now > not_after && setting == CERT_SETTING;
     let severity = if locks_out_clients { Severity::Persistent } else { Severity::Warning };
     Some(severity.problem(ProblemCode::Certificate, description, hint))
 }
