@@ -2,6 +2,7 @@
 //! flight, retransmissions, and the test whether the follower has caught up. For a follower without
 //! measurements, the configured values apply.
 
+use crate::extensions::peers::NEVER;
 use crate::extensions::peers::{ASSUMED_BYTES_PER_SECOND, PeerLink};
 use crate::mutation::bug;
 use crate::protocol::deadline::{NEXT_TICK, NO_DEADLINE};
@@ -31,6 +32,8 @@ const OVERTAKING_ROUNDS: u64 = 32;
 const THIN_BYTES_PER_SECOND: u64 = 125_000;
 /// The bytes of entries that are retained for a congested follower, however small a snapshot is.
 const RETAINED_BYTES_MIN: u64 = 1 << 20;
+/// The heartbeat rounds between two probes of a follower whose disk is full.
+const FULL_DISK_ROUNDS: u64 = 32;
 
 /// A leader's timers for one follower. They run only if the leader adapts to its links.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -262,6 +265,11 @@ impl Core {
 
     /// Returns the number of heartbeat rounds that may overtake an append to `follower`.
     pub(crate) fn overtaking_rounds(&self, follower: NodeId) -> u64 {
+        // A follower with a full disk holds its entries, and acknowledges them once it has space.
+        if self.peers.announcement(follower).is_some_and(|peer| peer.sync_millis == Some(NEVER)) {
+            return FULL_DISK_ROUNDS;
+        }
+
         let is_sending = self.adaptive_link(follower).is_some_and(|link| link.is_sending);
         if is_sending { OVERTAKING_ROUNDS } else { 0 }
     }

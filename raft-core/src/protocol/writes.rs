@@ -205,7 +205,7 @@ impl Writes {
         match self.space.writable() {
             Writable::Nothing => {}
             Writable::AllButEntries if !self.next.entries.is_empty() => {
-                *slot = self.take_all_but_entries();
+                *slot = Some(self.take_all_but_entries());
             }
             Writable::AllButEntries | Writable::All => self.issue_whole(log_end, slot),
         }
@@ -223,21 +223,15 @@ impl Writes {
     }
 
     /// Issues the part of the next write that a full disk can still store: everything except the
-    /// entries and the messages that must wait for those entries. Returns `None` if that part is
-    /// empty.
+    /// entries and the messages that must wait for those entries.
     #[cold]
-    fn take_all_but_entries(&mut self) -> Option<Persist> {
+    fn take_all_but_entries(&mut self) -> Persist {
         let next = &mut self.next;
         let written = next.entries.first().expect("checked by the caller").id.index.prev();
 
-        // Vote responses and acknowledgements of already written entries need not wait for the held
-        // entries.
-        let (then, held_messages) =
-            core::mem::take(&mut next.then).into_iter().partition(|message| match message.body {
-                Body::Voted(_) => true,
-                Body::Appended { matched } => matched <= written,
-                _ => false,
-            });
+        let (then, held_messages) = core::mem::take(&mut next.then)
+            .into_iter()
+            .partition(|message| precedes_entries(message, written));
         next.then = held_messages;
 
         let persist = Persist {
@@ -248,9 +242,6 @@ impl Writes {
             then,
             ..Persist::default()
         };
-        if persist == Persist::default() {
-            return None;
-        }
 
         // An acknowledgement of the held entries now waits for the write after this one.
         if self.pending_ack_write == self.next_number()
@@ -259,7 +250,7 @@ impl Writes {
             self.pending_ack_write.0 += 1;
         }
 
-        Some(Persist { number: self.issue(&persist, written), ..persist })
+        Persist { number: self.issue(&persist, written), ..persist }
     }
 
     /// Registers a write in flight that makes the log durable up to `end`, and returns the write's
@@ -340,9 +331,28 @@ impl Writes {
         self.dirty = true;
     }
 
-    /// Whether any data or messages are waiting for a write that is not deferred.
-    pub(crate) const fn is_dirty(&self) -> bool {
-        self.dirty && !self.is_deferred
+    /// Whether a write can be issued now.
+    pub(crate) fn is_dirty(&self) -> bool {
+        self.dirty
+            && !self.is_deferred
+            && match self.space.writable() {
+                Writable::All => true,
+                Writable::AllButEntries => self.has_more_than_entries(),
+                Writable::Nothing => false,
+            }
+    }
+
+    /// Whether the next write has a part that need not wait for its entries.
+    #[cold]
+    fn has_more_than_entries(&self) -> bool {
+        let Persist { hard_state, snapshot, compact, truncate, entries, then, .. } = &self.next;
+        let Some(first) = entries.first() else { return true };
+
+        hard_state.is_some()
+            || snapshot.is_some()
+            || compact.is_some()
+            || truncate.is_some()
+            || then.iter().any(|message| precedes_entries(message, first.id.index.prev()))
     }
 
     /// Returns the ticks until a refused write is retried, or until a retry counts as accepted.
@@ -446,6 +456,15 @@ impl Writes {
             self.inflight.pop_front();
         }
         end
+    }
+}
+
+/// Whether a message may be sent although the entries after `written` wait for space.
+fn precedes_entries(message: &Message, written: Index) -> bool {
+    match message.body {
+        Body::Voted(_) => true,
+        Body::Appended { matched } => matched <= written,
+        _ => false,
     }
 }
 

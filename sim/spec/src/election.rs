@@ -88,6 +88,11 @@ impl Cluster {
         self.covers_peer_commits(me, candidacy.log)?;
         self.counts_in_elections(me, candidate)?;
 
+        if candidacy.log < self.members[me].state.log
+            && !self.disabled.contains(&Guard::VoteCancelsAcknowledgements)
+        {
+            self.cancel_unwritten_acknowledgements(me);
+        }
         self.members[me].state.vote = Some(candidate);
         self.members[me].granted.insert(term, candidate);
 
@@ -100,6 +105,26 @@ impl Cluster {
         Ok(())
     }
 
+    /// Returns the log of `me` without the uncommitted entries that no write has included, as on a
+    /// full disk. A vote may ignore those, as it would after a restart.
+    fn kept_log(&self, me: Id) -> Entry {
+        let member = &self.members[me];
+        let written = self.common(member.state.log, member.written().log);
+        self.prefix(member.state.log, written.index.max(member.commit))
+    }
+
+    /// Keeps `me` from ever acknowledging such entries to the leaders that have sent them.
+    fn cancel_unwritten_acknowledgements(&mut self, me: Id) {
+        let kept = self.kept_log(me).index;
+        let first_unwritten = self.prefix(self.members[me].state.log, kept + 1);
+
+        for (term, verified) in self.members[me].verified.clone() {
+            if self.contains(self.leaderships[&term].log, first_unwritten) {
+                self.members[me].verified.insert(term, verified.min(kept));
+            }
+        }
+    }
+
     /// Checks the rules that a voter and a candidate share. `covers_loss` is the switch for the
     /// rule that entries lost to corruption still count in the comparison of logs.
     fn may_elect(&self, me: Id, candidacy: &Candidacy, covers_loss: Guard) -> Check {
@@ -107,9 +132,13 @@ impl Cluster {
         let log = candidacy.log;
         self.is_running(me)?;
 
-        require(log >= member.state.log, "a candidate's log is as up to date as the voter's")?;
+        require(log >= self.kept_log(me), "a candidate's log is as up to date as the voter's")?;
         require(member.last_acknowledged().index > 0, "a member with an empty disk never votes")?;
-        self.guard(covers_loss, log >= member.last_acknowledged(), "lost entries count in votes")?;
+        self.guard(
+            covers_loss,
+            !member.is_repairing || log >= member.lost,
+            "lost entries count in votes",
+        )?;
 
         let is_free = candidacy.is_transfer || self.now >= member.promised_until;
         self.guard(Guard::PromiseIsKept, is_free, "a member keeps its promise not to vote")

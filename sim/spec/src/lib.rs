@@ -145,6 +145,7 @@ pub enum Guard {
     FollowerAwaitsReports,
     ElectionCoversPeerCommits,
     PastTermsAreChecked,
+    VoteCancelsAcknowledgements,
 }
 
 impl Guard {

@@ -128,6 +128,7 @@ counterexamples! {
     WitnessStandby: WITNESS_REPAIR => REDUNDANCY,
     WitnessCompletesQuorum: WITNESS_REPAIR => "a data voter is as up to date as the witness",
     RedundancyCoversWitness: WITNESS_REPAIR => REDUNDANCY,
+    VoteCancelsAcknowledgements: WRITES => COMPLETENESS,
     LossIsRecorded: WITNESS_REPAIR => COMPLETENESS,
     VoteCoversLoss: WITNESS_REPAIR => COMPLETENESS,
     CampaignCoversLoss: WITNESS_REPAIR => COMPLETENESS,

@@ -76,11 +76,11 @@ impl LogWriter {
     }
 
     /// Names a deadline while a job is in flight or due. The status shows the age of a write, and
-    /// neither free space nor the end of an earlier commit hint causes an event.
+    /// the end of an earlier commit hint causes no event.
     pub(crate) fn name_deadline(&self, cx: &Context, committed: Index) {
         let needs_hint =
             self.commit_hints.is_outdated(committed) && self.wal.term(committed).is_some();
-        if self.wal.is_syncing() || self.is_disk_full() || self.space.is_reserving() || needs_hint {
+        if self.wal.is_syncing() || self.space.is_reserving() || needs_hint {
             cx.schedule.wake_for_sample();
         }
     }
