@@ -53,3 +53,4 @@ mod timeouts;
 mod undecodable;
 mod upgrades;
 mod watch;
+mod wear;

@@ -194,6 +194,14 @@ impl SimDisk {
         self.device().capacity = bytes;
     }
 
+    /// Returns the number of syncs so far, and the bytes that have reached the device.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn wear(&self) -> [u64; 2] {
+        let device = self.device();
+        [device.syncs, device.written_bytes]
+    }
+
     /// Returns whether the disk is stalled, has a limited capacity, or fails operations.
     #[doc(hidden)]
     #[must_use]
@@ -310,6 +318,8 @@ impl Disk for Handle {
         }
 
         device.count_operation()?;
+        device.syncs += 1;
+        device.written_bytes += bytes;
         let inode = device.add_file(name, len);
         Ok(self.file(inode, len))
     }
@@ -360,6 +370,7 @@ impl Disk for Handle {
 
     fn sync_directory(&self) -> io::Result<()> {
         probe::emit(|| Probe::DiskCall("sync_directory"));
+        self.device()?.syncs += 1;
         self.device()?.sync_directory()
     }
 

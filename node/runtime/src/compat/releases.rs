@@ -225,7 +225,7 @@ mod tests {
         assert_eq!(decode_report(&of_0_1_4).unwrap().0.writes, Some(writes));
 
         let current = encode_report(&report);
-        assert_eq!(current, [&of_0_1_4[..], &[1, 1, b'x']].concat());
+        assert_eq!(current, [&of_0_1_4[..], &[1, 1, b'x', 0]].concat());
         assert_eq!(decode_report(&current).unwrap().0.reload_error, report.reload_error);
     }
 

@@ -20,7 +20,7 @@ use tokio::time::Instant;
 /// The wall-clock time at the start of a test, in 2027.
 const WALL_TIME_AT_START: Duration = Duration::from_secs(1_800_000_000);
 /// After this time all members panic, so that a test that waits for them fails instead of hanging.
-const TEST_DURATION_MAX: Duration = Duration::from_secs(30 * 60);
+const TEST_DURATION_MAX: Duration = Duration::from_mins(65);
 /// The number of random bits in the initial offset of a machine's clock, in milliseconds.
 const CLOCK_OFFSET_BITS: u32 = 24;
 

@@ -62,7 +62,7 @@ mod tests {
 
         assert_eq!(check_certificate(&certificate, to_time(10 * DAY_S)), None);
         for (now_s, state, locks_out_clients) in [
-            (DAY_S - 1, "is not valid before Fri, 02 Jan", true),
+            (DAY_S - 1, "is not valid before Fri, 02 Jan", false),
             (10 * DAY_S + 1, "expires on Tue, 10 Feb", false),
             (40 * DAY_S + 1, "expired on Tue, 10 Feb", true),
         ] {

@@ -33,6 +33,9 @@ pub(super) struct Device {
     pub(super) stalled: Option<Vec<PendingJob>>,
     pub(super) capacity: u64,
     pub(super) operations: u64,
+    /// The number of syncs, and the bytes that they and new files have written.
+    pub(super) syncs: u64,
+    pub(super) written_bytes: u64,
     pub(super) operations_max: u64,
     /// The numbers of name changes and of further operations after which the disk stops.
     planned_stop: Option<(u64, u64)>,
@@ -93,7 +96,10 @@ impl Device {
             misdirected: 0,
             stalled: None,
             capacity: u64::MAX,
+
             operations: 0,
+            syncs: 0,
+            written_bytes: 0,
             operations_max: u64::MAX,
             planned_stop: None,
             stop_pattern: "",
@@ -336,6 +342,9 @@ impl Device {
         }
 
         inode.buffered.clear();
+        self.syncs += 1;
+        self.written_bytes += inode.dirty_block_bytes();
+
         // `lie` selects the kinds of sync that report success without doing anything.
         if matches!(self.lie, Lie::Files | Lie::All) {
             return Ok(());

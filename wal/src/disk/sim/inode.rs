@@ -30,6 +30,16 @@ pub(super) struct Inode {
 }
 
 impl Inode {
+    /// Returns the bytes that a sync writes, on a file system with blocks of 4 KiB.
+    pub(super) fn dirty_block_bytes(&self) -> u64 {
+        const BLOCK_BYTES: usize = 4 << 10;
+
+        let blocks = self.dirty_sectors.keys().map(|sector| sector * SECTOR_BYTES / BLOCK_BYTES);
+        let mut previous = None;
+        (blocks.filter(|block| previous.replace(*block) != Some(*block)).count() * BLOCK_BYTES)
+            as u64
+    }
+
     pub(super) fn sector_range(&self, sector: usize) -> Range<usize> {
         sector * SECTOR_BYTES..self.bytes.len().min((sector + 1) * SECTOR_BYTES)
     }

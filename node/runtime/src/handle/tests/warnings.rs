@@ -39,7 +39,7 @@ async fn store_at_80_percent_warns_once_until_it_shrinks() {
         sleep(PERIOD).await;
 
         assert_eq!(count("the store is "), warnings, "at {percent} %");
-        assert_eq!(count("the store has shrunk"), all_clears, "at {percent} %");
+        assert_eq!(count("the store has room again"), all_clears, "at {percent} %");
     }
 }
 
