@@ -239,6 +239,8 @@ impl Running {
         checkers: &mut Checkers,
     ) -> Result<(), StopReason> {
         if !self.has_work() {
+            // Entries that wait for the retry of a refused write cause no output.
+            self.record_unwritten(log_model, checkers);
             return Ok(());
         }
 
