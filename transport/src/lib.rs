@@ -39,6 +39,8 @@ mod epoch;
 mod fuzz;
 mod keys;
 mod link;
+#[doc(hidden)]
+pub mod listen;
 #[cfg(all(any(test, feature = "testing"), not(madsim)))]
 #[doc(hidden)]
 pub mod memory_network;

@@ -5,6 +5,7 @@ pub(crate) mod cloning;
 #[cfg(not(madsim))]
 mod race;
 
+use crate::listen::bind;
 use crate::wire::frame::{FrameKind, Header};
 use bytes::Bytes;
 use holm_raft_core::NodeId;
@@ -174,28 +175,10 @@ pub(crate) async fn connect_to(
     race::first_success(addresses.into_iter().map(TcpStream::connect)).await
 }
 
-/// Resolves `address` and listens on it. A name that does not resolve is reported as `NotFound`.
-#[cfg(not(madsim))]
-async fn bind(address: &str) -> io::Result<TcpListener> {
-    let addresses = tokio::net::lookup_host(address).await.map_err(|error| match error.kind() {
-        // The address is malformed, so retrying would not help.
-        io::ErrorKind::InvalidInput => error,
-        _ => io::Error::new(io::ErrorKind::NotFound, error),
-    });
-
-    let addresses: Vec<_> = addresses?.collect();
-    TcpListener::bind(&addresses[..]).await
-}
-
 /// Connects in the simulator, where a name has only one address.
 #[cfg(madsim)]
 async fn connect(address: &str, _failures: u64) -> io::Result<TcpStream> {
     TcpStream::connect(address).await
-}
-
-#[cfg(madsim)]
-async fn bind(address: &str) -> io::Result<TcpListener> {
-    TcpListener::bind(address).await
 }
 
 #[cfg(all(not(madsim), target_os = "linux"))]
@@ -226,7 +209,7 @@ impl Network for Tcp {
         let address = address.to_owned();
         Box::pin(async move {
             let stream = connect(&address, failures).await?;
-            let from = stream.peer_addr()?.ip().to_string();
+            let from = stream.peer_addr()?.ip().to_canonical().to_string();
             Self::stream(stream, from)
         })
     }

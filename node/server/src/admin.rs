@@ -235,7 +235,7 @@ impl Admin {
     }
 
     pub(crate) async fn bind(&self) -> io::Result<TcpListener> {
-        let listener = TcpListener::bind(&self.http).await;
+        let listener = holm_transport::listen::bind(&self.http).await;
         listener
             .map_err(|error| io::Error::new(error.kind(), bind_error("http", &self.http, &error)))
     }

@@ -22,7 +22,7 @@ use holm_server::setup::{
 };
 use holm_server::terminal::format_warnings;
 use holm_server::units::parse_timeout;
-use holm_transport::Proxy;
+use holm_transport::{Proxy, listen};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
@@ -64,7 +64,7 @@ pub(super) struct JoinArgs {
     /// 7600]
     #[arg(long, value_name = "HOST:PORT", value_parser = parse_member_address)]
     address: Option<String>,
-    /// Address to listen on, if different from --address
+    /// Address to listen on [default: --address, or all interfaces if that is a host name]
     #[arg(
         long,
         value_name = "HOST:PORT",
@@ -143,7 +143,7 @@ pub(super) async fn run(args: &JoinArgs) -> Result<(), Failure> {
     };
 
     let notice = if is_witness { WITNESS_NOTICE } else { "" };
-    let mut text = format!("{notice}{}", render_config(args, &storage_line));
+    let mut text = format!("{notice}{}", render_config(args, &storage_line, &access));
     // `proxy_login` is `Some` if there is a proxy, which may or may not need credentials.
     if let Some(credentials) = proxy_login {
         text += &args.outbound.save(&args.dir, credentials.as_ref())?;
@@ -221,10 +221,26 @@ fn write_error(path: &Path, error: &std::io::Error) -> String {
 }
 
 /// Returns the contents of the new member's `holm.toml`. `storage` is one of its lines.
-fn render_config(args: &JoinArgs, storage: &str) -> String {
+fn render_config(args: &JoinArgs, storage: &str, access: &AccessSettings) -> String {
     let links = if args.insecure { "insecure = true" } else { ENCRYPTED_LINKS_TOML };
     let files = format!("topology = \"topology.toml\"\n{links}\n{storage}");
-    let listen = args.listen.clone().or_else(|| args.address.clone());
-    let addresses = ListenAddresses { listen, http: args.http.clone() };
+    let addresses = choose_listeners(args, access);
     config_text(&args.ticket.cluster, args.ticket.node, &files, &addresses)
+}
+
+/// Replaces this machine's name with all interfaces, unless a listener lacks authentication.
+fn choose_listeners(args: &JoinArgs, access: &AccessSettings) -> ListenAddresses {
+    let for_peers = if args.insecure { str::to_owned } else { listen::address_for };
+    let listen = args.listen.clone().or_else(|| args.address.as_deref().map(for_peers));
+
+    // Any other name in `--http` selects an interface on purpose.
+    let host = |address: &str| address.rsplit_once(':').map(|(host, _)| host.to_lowercase());
+    let is_own_name = args.address.as_deref().and_then(host) == host(&args.http)
+        || listen::check_name(&args.http).is_some();
+    let http = if is_own_name && access.has_authentication {
+        listen::address_for(&args.http)
+    } else {
+        args.http.clone()
+    };
+    ListenAddresses { listen, http }
 }

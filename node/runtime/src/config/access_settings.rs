@@ -27,6 +27,8 @@ pub struct AccessSettings {
     pub report: String,
     /// What remains to be done.
     pub warnings: Vec<String>,
+    /// Whether clients need a token or a certificate.
+    pub has_authentication: bool,
 }
 
 impl AccessSettings {
@@ -56,7 +58,8 @@ impl AccessSettings {
 
     /// Builds the settings of a member in `dir` that serves HTTP on the address `http`.
     fn from_rules(rules: &AccessRules, dir: &Path, http: &str) -> Result<Self, FileError> {
-        let mut settings = Self::default();
+        let has_authentication = !rules.client_cas.is_empty() || !rules.tokens.is_empty();
+        let mut settings = Self { has_authentication, ..Self::default() };
         settings.add_tls(rules, dir, http);
 
         if !rules.client_cas.is_empty() {

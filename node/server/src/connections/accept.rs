@@ -100,7 +100,7 @@ impl Acceptor {
                         has_warned = false;
                         tracing::info!("accepting HTTP connections again");
                     }
-                    self.admit(stream, peer.ip());
+                    self.admit(stream, peer.ip().to_canonical());
                 }
                 Err(error) if error.kind() == ErrorKind::ConnectionAborted => {}
                 Err(error) => {
@@ -127,7 +127,7 @@ impl Acceptor {
             if stream.set_nonblocking(true).is_ok()
                 && let Ok(stream) = TcpStream::from_std(stream)
             {
-                self.admit(stream, peer.ip());
+                self.admit(stream, peer.ip().to_canonical());
             }
         }
     }

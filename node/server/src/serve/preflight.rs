@@ -8,6 +8,7 @@ use holm_runtime::config::environment::Environment;
 use holm_runtime::config::{self, Config, VerifyLog};
 use holm_runtime::storage::open::{self, OpenError, StorageReport};
 use holm_runtime::store::Store;
+use holm_transport::listen;
 use holm_wal::ReadOnlyDisk;
 use std::fs::File;
 use std::io::{self, ErrorKind};
@@ -23,6 +24,7 @@ const ATTEMPTS: usize = 3;
 pub fn check(config: ServeConfig, bootstrap: Bootstrap) -> Result<String, ServeError> {
     let node = config.node;
     let cluster = config.cluster.clone();
+    let listener_warnings = check_listeners(&config);
 
     // Always verify the whole log. A real start may verify only the tail, but the member would then
     // stop later, when it reads the corrupt part.
@@ -61,10 +63,19 @@ pub fn check(config: ServeConfig, bootstrap: Bootstrap) -> Result<String, ServeE
     let verdict = report.other_program.map_or("can start".into(), |machine| {
         format!("runs {machine}, which only its own program can start or check")
     });
-    let warnings = crate::terminal::format_warnings(&report.warnings);
+    let warnings = crate::terminal::format_warnings(&[report.warnings, listener_warnings].concat());
     Ok(format!(
         "member {node} of cluster {cluster} {verdict}: {file_summary}, and {log_summary}\n{warnings}"
     ))
+}
+
+/// Returns a warning for each listener whose host name would keep other machines out.
+fn check_listeners(config: &ServeConfig) -> Vec<String> {
+    let listeners = [("listen", config.listen.as_ref()), ("http", Some(&config.http))];
+    let check = |(key, address): (&str, Option<&String>)| {
+        Some(format!("{key}: {}", listen::check_name(address?)?))
+    };
+    listeners.into_iter().filter_map(check).collect()
 }
 
 /// Verifies the log and the snapshots. Retries on apparent corruption, because a running member may

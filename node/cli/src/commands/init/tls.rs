@@ -11,6 +11,7 @@ use holm_runtime::config::setup::{
 use holm_server::setup::write_new;
 use holm_server::terminal::{shell_path, shell_word};
 use holm_server::web::access::Token;
+use holm_transport::listen;
 use std::fs::{self, File};
 use std::io::Write;
 use std::path::Path;
@@ -31,9 +32,12 @@ pub(super) fn create(
     let root = temporary.path();
 
     // HTTP is served on loopback by default. With TLS, it moves to each member's own host.
+    let endpoint = |member: &Member| {
+        default_http_address(setup.topology(), member).replace(LOOPBACK, http_host(member))
+    };
     let addresses = |member: &Member| ListenAddresses {
-        listen: member.address.clone(),
-        http: default_http_address(setup.topology(), member).replace(LOOPBACK, http_host(member)),
+        listen: member.address.as_deref().map(listen::address_for),
+        http: listen::address_for(&endpoint(member)),
     };
     setup.write(root, addresses, "")?;
 
@@ -49,7 +53,7 @@ pub(super) fn create(
         let hosts = certificate_hosts(member, extra_hosts);
         expiry = ca.issue(&hosts, &Setup::member_directory(root, member.id))?;
         append_tls_settings(&Setup::config_path(root, member.id), &token)?;
-        endpoints.push(format!("https://{}", addresses(member).http));
+        endpoints.push(format!("https://{}", endpoint(member)));
     }
     endpoints.dedup();
 

@@ -5,6 +5,7 @@ use super::{Cluster, Problem, ProblemCode, Severity, has_route, last_error, reco
 use crate::cluster::error_cause::ErrorCause;
 use crate::cluster::report::Counters;
 use crate::cluster::status::{MemberStatus, Role, Status};
+use holm_transport::listen;
 
 /// The number of entries by which a member that makes progress may be behind the leader.
 const LAG_ENTRIES_MAX: u64 = 10_000;
@@ -100,7 +101,7 @@ impl Cluster<'_> {
             id,
             ProblemCode::Unreachable,
             format!("member {id} is unreachable: {error}"),
-            "start it, or check its log output, its address and the network",
+            unreachable_hint(member),
         ))
     }
 
@@ -214,6 +215,18 @@ impl Cluster<'_> {
             format!("{member} runs twice, on two copies of the same storage"),
             "stop one of the two processes permanently",
         ))
+    }
+}
+
+/// Up to 0.1.4, `init` and `join` made a member listen on its host name.
+fn unreachable_hint(member: &MemberStatus) -> String {
+    let hint = "start it, or check its log output, its address and the network";
+    match member.address.as_deref().filter(|address| listen::has_host_name(address)) {
+        Some(address) => format!(
+            "{hint}; its own name may be loopback (127.0.1.1) there, so it needs listen = \"{}\"",
+            listen::address_for(address)
+        ),
+        None => hint.to_owned(),
     }
 }
 

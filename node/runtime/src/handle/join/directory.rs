@@ -15,7 +15,7 @@ use crate::config::setup::{
 use crate::config::{Config, Storage};
 use crate::handle::{Deadline, NodeBuilder};
 use crate::storage::open::system_environment;
-use holm_transport::KeyPair;
+use holm_transport::{KeyPair, listen};
 use std::fmt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -69,7 +69,8 @@ impl JoinOptions {
         Self { address: Some(address.into()), ..self }
     }
 
-    /// Sets the address to listen on. Default: the member's [address](Self::with_address).
+    /// Sets the address to listen on. Default: the member's [address](Self::with_address), or all
+    /// interfaces if that is a host name.
     pub fn with_listen(self, listen: impl Into<String>) -> Self {
         Self { listen: Some(listen.into()), ..self }
     }
@@ -185,7 +186,7 @@ async fn create_member(
 
     let member = Member::new(ticket.node, &options.island, options.address.clone());
     let addresses = ListenAddresses {
-        listen: options.listen.or(options.address),
+        listen: options.listen.or(options.address.as_deref().map(listen::address_for)),
         http: setup::default_http_address(&config.topology, &member),
     };
     let files = format!("topology = \"{TOPOLOGY}\"\n{ENCRYPTED_LINKS_TOML}\ndata_dir = \"{DATA}\"");

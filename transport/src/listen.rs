@@ -1,0 +1,131 @@
+//! Listening addresses, for peers and for HTTP.
+//!
+//! The name under which others reach a machine is no address to listen on. Debian and Ubuntu
+//! resolve a machine's own name to 127.0.1.1, and behind NAT it resolves to the gateway.
+
+#[cfg(not(madsim))]
+use socket2::{Domain, Socket, Type};
+use std::io;
+use std::net::{Ipv4Addr, SocketAddr, ToSocketAddrs};
+use tokio::net::TcpListener;
+
+/// The host that stands for all IPv4 and IPv6 interfaces.
+const ALL_INTERFACES: &str = "*";
+
+/// Returns the address on which a member listens if others dial it at `advertised`.
+#[must_use]
+pub fn address_for(advertised: &str) -> String {
+    match advertised.rsplit_once(':') {
+        Some((_, port)) if has_host_name(advertised) => format!("{ALL_INTERFACES}:{port}"),
+        _ => advertised.to_owned(),
+    }
+}
+
+/// Returns whether the host in `HOST:PORT` is a name, other than a usual name of loopback.
+#[must_use]
+pub fn has_host_name(address: &str) -> bool {
+    let Some((host, _)) = address.rsplit_once(':') else { return false };
+    let host = host.to_ascii_lowercase();
+    let is_loopback_label = |label: &str| {
+        ["localhost", "localhost4", "localhost6", "ip6-localhost", "ip6-loopback"].contains(&label)
+    };
+
+    // Resolvers also accept short forms of IPv4 addresses, such as `127.1`.
+    let is_name = host.contains(char::is_alphabetic) && !host.starts_with('[');
+    is_name && !host.split('.').any(is_loopback_label)
+}
+
+/// Returns a warning if a listener on the host name in `address` would end up on loopback. Blocks
+/// while it resolves the name.
+#[must_use]
+pub fn check_name(address: &str) -> Option<String> {
+    if !has_host_name(address) {
+        return None;
+    }
+    loopback_warning(address, address.to_socket_addrs().ok()?.next()?)
+}
+
+fn loopback_warning(address: &str, bound: SocketAddr) -> Option<String> {
+    (has_host_name(address) && bound.ip().is_loopback()).then(|| {
+        format!(
+            "{address} resolves to the loopback address {} here, so other machines can't connect; \
+             listen on \"{}\" instead",
+            bound.ip(),
+            address_for(address)
+        )
+    })
+}
+
+/// Resolves `address` and listens on it.
+///
+/// # Errors
+/// A name that does not resolve is reported as `NotFound`.
+pub async fn bind(address: &str) -> io::Result<TcpListener> {
+    if let Some((ALL_INTERFACES, port)) = address.rsplit_once(':')
+        && let Ok(port) = port.parse()
+    {
+        return bind_all_interfaces(port).await;
+    }
+
+    let addresses = tokio::net::lookup_host(address).await.map_err(|error| match error.kind() {
+        // The address is malformed, so retrying would not help.
+        io::ErrorKind::InvalidInput => error,
+        _ => io::Error::new(io::ErrorKind::NotFound, error),
+    });
+    let addresses: Vec<_> = addresses?.collect();
+    let listener = TcpListener::bind(&addresses[..]).await?;
+
+    if let Some(warning) = loopback_warning(address, listener.local_addr()?) {
+        tracing::warn!("{warning}");
+    }
+    Ok(listener)
+}
+
+async fn bind_all_interfaces(port: u16) -> io::Result<TcpListener> {
+    // Some kernels lack IPv6, and the simulator does too.
+    #[cfg(not(madsim))]
+    if let Ok(socket) = Socket::new(Domain::IPV6, Type::STREAM, None)
+        && socket.set_only_v6(false).is_ok()
+    {
+        const BACKLOG: i32 = 1024;
+
+        // On Windows, this option would let a second process take the port.
+        socket.set_reuse_address(cfg!(unix))?;
+        socket.set_nonblocking(true)?;
+        socket.bind(&SocketAddr::from((std::net::Ipv6Addr::UNSPECIFIED, port)).into())?;
+        socket.listen(BACKLOG)?;
+        return TcpListener::from_std(socket.into());
+    }
+
+    TcpListener::bind((Ipv4Addr::UNSPECIFIED, port)).await
+}
+
+#[cfg(all(test, not(madsim)))]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_names_of_machines_are_widened() {
+        let loopback = SocketAddr::from(([127, 0, 1, 1], 1));
+        for name in ["north:1", "North.example.:1", "localhost-2:1"] {
+            assert_eq!(address_for(name), "*:1");
+            assert!(loopback_warning(name, loopback).unwrap().contains("127.0.1.1"));
+            assert_eq!(loopback_warning(name, ([10, 0, 0, 1], 1).into()), None);
+        }
+
+        for kept in ["LocalHost.:1", "a.localhost:1", "10.0.0.1:1", "127.1:1", "[fd00::a]:1"] {
+            assert_eq!(address_for(kept), kept);
+            assert_eq!(loopback_warning(kept, loopback), None);
+        }
+    }
+
+    #[tokio::test]
+    async fn wildcard_accepts_each_family_that_the_machine_has() {
+        let listener = bind("*:0").await.unwrap();
+        let port = listener.local_addr().unwrap().port();
+        for host in ["127.0.0.1", "::1"] {
+            let has_family = std::net::TcpListener::bind((host, 0)).is_ok();
+            assert_eq!(std::net::TcpStream::connect((host, port)).is_ok(), has_family, "{host}");
+        }
+    }
+}
