@@ -1,5 +1,5 @@
 //! `holm join`: joins a cluster with a ticket, and writes the files that `holm serve` needs. After
-//! an interrupted attempt, running the command again reuses the existing files.
+//! an interrupted attempt, running the command again reuses the private key.
 
 use super::init::serve_command;
 use super::settings::{MemberOverrides, describe_data_dir};
@@ -13,7 +13,7 @@ use holm_runtime::config::setup::{
 };
 use holm_runtime::config::{Config, Storage};
 use holm_runtime::handle::fetch_access_rules;
-use holm_runtime::handle::join::{JoinError, JoinTicket, join};
+use holm_runtime::handle::join::{JoinError, JoinTicket, check_admitted_entry, join};
 use holm_runtime::storage::open::system_environment;
 use holm_server::file::{ProxyOverrides, secrets};
 use holm_server::setup::{
@@ -23,6 +23,7 @@ use holm_server::setup::{
 use holm_server::terminal::format_warnings;
 use holm_server::units::parse_timeout;
 use holm_transport::{Proxy, listen};
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
@@ -117,6 +118,7 @@ pub(super) async fn run(args: &JoinArgs) -> Result<(), Failure> {
     let (storage, storage_line) = choose_storage(args)?;
     let security = prepare_credentials(args)?;
     let topology = initial_topology(args, &security, proxy.as_ref());
+    let requested = topology.members[0].clone();
     let node = args.ticket.node;
     let mut config = Config::new(args.ticket.cluster.clone(), node, topology, security);
     config.storage = storage;
@@ -129,6 +131,7 @@ pub(super) async fn run(args: &JoinArgs) -> Result<(), Failure> {
     // On success, `join` replaces `config.topology` with the topology of the whole cluster.
     let started = Instant::now();
     join(&mut config, &env, &args.ticket, &args.member, args.timeout).await?;
+    check_admitted_entry(&requested, &config.topology)?;
 
     // The witness serves no data, and is not trusted with the tokens.
     let is_witness = config.is_witness();
@@ -158,8 +161,18 @@ pub(super) async fn run(args: &JoinArgs) -> Result<(), Failure> {
     let cluster = &args.ticket.cluster;
     let kind = if is_witness { " as the witness" } else { "" };
     let message = format!("member {node} was admitted to cluster {cluster}{kind}; {start_hint}\n");
-    let report = access.report + &format_warnings(&access.warnings);
+    let warnings = access.warnings.into_iter().chain(address_warning(args)).collect::<Vec<_>>();
+    let report = access.report + &format_warnings(&warnings);
     print((message + &describe_data_dir(&config) + TOPOLOGY_REMINDER + &report).as_bytes())
+}
+
+/// Warns of an address such as `0.0.0.0`. The member still works, because it dials the others.
+fn address_warning(args: &JoinArgs) -> Option<String> {
+    let address: SocketAddr = args.address.as_ref()?.parse().ok()?;
+    address.ip().is_unspecified().then(|| {
+        let hint = format!("run `holm members update {} --address HOST`", args.ticket.node);
+        format!("other machines can't dial {address}, which is an address for --listen; {hint}")
+    })
 }
 
 /// Describes a failure after the admission, which the error's own text would deny.
@@ -205,8 +218,8 @@ fn choose_storage(args: &JoinArgs) -> Result<(Storage, String), Failure> {
     Ok((Storage::Disk(args.dir.join(&path)), format!("data_dir = {}", toml_string(text))))
 }
 
-/// Creates the member's directory, private key and copy of the shared secrets, reusing files that
-/// already exist. Returns the link security settings.
+/// Creates the member's directory, private key and copy of the shared secrets.
+/// Returns the link security settings.
 fn prepare_credentials(args: &JoinArgs) -> Result<Security, Failure> {
     create_private_directory(&args.dir).map_err(|error| write_error(&args.dir, &error))?;
     let Some(secret_file) = &args.secret_file else { return Ok(Security::Insecure) };

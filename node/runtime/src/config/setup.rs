@@ -4,7 +4,7 @@
 
 use crate::cluster::topology::{FileError, Island, Link, Member, Topology};
 use crate::config::Config;
-use crate::config::secrets::load_security;
+use crate::config::secrets::{load_security, read_private_file};
 use crate::config::security::Security;
 pub use holm_state::fs::sync_directory;
 use holm_transport::{KeyPair, PrivateKey, Proxy, Secret, listen};
@@ -194,8 +194,8 @@ pub fn choose_island(name: &str, node: u64, contacts: &[String], proxy: Option<&
 }
 
 /// Creates the directory of the joining member `node`, with its private key and a copy of the
-/// cluster's secrets, which `read_secrets` returns. Reuses the files of an earlier attempt, because
-/// the ticket may already be bound to the key.
+/// cluster's secrets, which `read_secrets` returns. Reuses the key of an earlier attempt, because
+/// the ticket may already be bound to it.
 pub fn create_credentials(
     directory: &Path,
     node: u64,
@@ -209,9 +209,11 @@ pub fn create_credentials(
         replace_private_file(&key_path, &key_text(&header, &KeyPair::random()))?;
     }
 
+    // An earlier attempt may have copied the wrong file. An equal one may be a read-only mount.
     let secrets_path = directory.join(SECRETS);
-    if !secrets_path.exists() {
-        replace_private_file(&secrets_path, &read_secrets()?)?;
+    let secrets = read_secrets()?;
+    if !read_private_file(SECRETS, &secrets_path, "").is_ok_and(|copy| copy == secrets) {
+        replace_private_file(&secrets_path, &secrets)?;
     }
 
     load_security(&secrets_path, &key_path)

@@ -558,6 +558,29 @@ async fn send_request(
     })
 }
 
+/// Checks that the cluster's `topology` has the member as it was `requested`.
+///
+/// # Errors
+/// If an earlier attempt with other settings was admitted, which a repetition does not change.
+pub fn check_admitted_entry(requested: &Member, topology: &Topology) -> Result<(), FileError> {
+    let Some(admitted) = topology.member(requested.id) else { return Ok(()) };
+    let (setting, value) = if admitted.address != requested.address {
+        ("address", admitted.address.as_deref().unwrap_or("none").to_owned())
+    } else if admitted.island != requested.island && !requested.island.is_empty() {
+        ("island", admitted.island.clone())
+    } else if admitted.relay != requested.relay && !admitted.is_witness() {
+        ("relay", admitted.relay.to_string())
+    } else if requested.is_witness() && !admitted.is_witness() {
+        ("witness", false.to_string())
+    } else {
+        return Ok(());
+    };
+
+    let problem = format!("member {} was already admitted with `{value}`", requested.id);
+    let hint = "join again with that value, or first change it with `holm members update`";
+    Err(FileError::new(setting, problem, hint))
+}
+
 /// Builds the cluster's topology from the admission response that the member at `address` sent. The
 /// response lists only members and links, so the islands (networks) are collected from the names in
 /// both lists.

@@ -1,7 +1,7 @@
 //! `NodeBuilder::join`, which joins a cluster and creates the new member's directory.
 
 use super::access::fetch_access_rules;
-use super::{JoinError, JoinTicket, request_admission};
+use super::{JoinError, JoinTicket, check_admitted_entry, request_admission};
 use crate::StateMachine;
 use crate::cluster::topology::{FileError, Island, MEMBER_PORT, Member, Topology, with_port};
 use crate::config::access::ReportedRules;
@@ -81,7 +81,8 @@ impl JoinOptions {
         Self { island: island.into(), ..self }
     }
 
-    /// Copies the cluster's secrets from this file, unless the directory has the file `secrets`.
+    /// Copies the cluster's secrets from this file. If it does not exist, the directory must have
+    /// the file `secrets`.
     pub fn with_secret_file(self, path: impl Into<PathBuf>) -> Self {
         Self { secret_file: Some(path.into()), ..self }
     }
@@ -180,14 +181,16 @@ async fn create_member(
     if let Some(proxy) = proxy {
         env = env.with_proxy(proxy);
     }
+    let requested = config.topology.members[0].clone();
     let version = Some(state_version);
     request_admission(&mut config, &env, ticket, &options.members, options.timeout, version)
         .await?;
 
-    let member = Member::new(ticket.node, &options.island, options.address.clone());
+    check_admitted_entry(&requested, &config.topology)?;
+
     let addresses = ListenAddresses {
         listen: options.listen.or(options.address.as_deref().map(listen::address_for)),
-        http: setup::default_http_address(&config.topology, &member),
+        http: setup::default_http_address(&config.topology, &requested),
     };
     let files = format!("topology = \"{TOPOLOGY}\"\n{ENCRYPTED_LINKS_TOML}\ndata_dir = \"{DATA}\"");
     let mut text = setup::config_text(&ticket.cluster, ticket.node, &files, &addresses);
@@ -241,7 +244,9 @@ fn initial_config(
     ticket: &JoinTicket,
     options: &JoinOptions,
 ) -> Result<Config, FileError> {
-    let secret_file = options.secret_file.clone().unwrap_or_else(|| directory.join(SECRETS));
+    let copy = directory.join(SECRETS);
+    let secret_file = options.secret_file.clone().filter(|path| path.exists() || !copy.exists());
+    let secret_file = secret_file.unwrap_or(copy);
     let hint = "copy the file `secrets` of an existing member there";
     let read_secrets = || read_private_file(SECRETS, &secret_file, hint);
     let security = setup::create_credentials(directory, ticket.node, read_secrets)?;
