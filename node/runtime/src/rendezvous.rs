@@ -8,7 +8,8 @@ mod listing;
 pub use crate::cluster::placement::{Affinity, Owners, Placement, WeightedMember};
 pub use crate::state::system::claims::Fence;
 pub use claim::{
-    CLAIM_TIME_MAX, CLAIM_TIME_MIN, Claim, Holder, claim_with_holder_id, renew_with_token,
+    CLAIM_TIME_MAX, CLAIM_TIME_MIN, Claim, Holder, claim_with_holder_id, holder_id_of,
+    renew_with_token,
 };
 pub use error::ClaimError;
 pub use listing::{ListedClaim, list_claims};

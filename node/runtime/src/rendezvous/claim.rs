@@ -7,6 +7,7 @@
 #[cfg(doc)]
 use super::Placement;
 use super::{ClaimError, Fence};
+use crate::Consistency;
 use crate::StateMachine;
 use crate::cluster::error::Error;
 use crate::config::environment::Clock;
@@ -17,7 +18,7 @@ use crate::state::reply::Applied;
 use crate::state::system;
 use crate::state::system::claims::{CLAIM_MS_MAX, CLAIMS_MAX, Command, Reply, is_valid_key};
 use bytes::Bytes;
-use holm_raft_core::bug;
+use holm_raft_core::{Index, bug};
 use std::future::poll_fn;
 use std::pin::pin;
 use std::sync::Arc;
@@ -485,6 +486,19 @@ pub async fn claim_with_holder_id(
     holder_id: u64,
 ) -> Result<Claim<Untyped>, ClaimError> {
     Claim::acquire(node, key, duration, holder_id).await
+}
+
+/// Returns the `holder_id` with which the claim of `fence` was acquired, unless it has ended.
+/// Internal to Holm's HTTP interface.
+///
+/// # Errors
+/// If this member does not apply the claim's entry in time.
+pub async fn holder_id_of(node: &Handle, fence: Fence) -> Result<Option<u64>, Error> {
+    let Fence { key, token } = fence;
+    let read = node.read_system(Consistency::From(Index(token)), move |state, _| {
+        state.claims.get(&key).filter(|grant| grant.token == token).map(|grant| grant.holder)
+    });
+    Ok(read.await?.value)
 }
 
 /// Renews a claim (a lease on a key) that was acquired through any member. `fence` has the claim's

@@ -7,11 +7,11 @@
 
 use bytes::Bytes;
 use holm_runtime::handle::{Handle, Untyped};
-use holm_runtime::rendezvous::{Claim, ClaimError, Fence, renew_with_token};
+use holm_runtime::rendezvous::{Claim, ClaimError, Fence, holder_id_of, renew_with_token};
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Mutex, MutexGuard, Once, PoisonError, Weak};
 use std::time::Duration;
 use tokio::sync::OnceCell;
 
@@ -78,6 +78,47 @@ impl Claimant {
         let holder_id = self.id.or(self.connection).unwrap_or_else(|| node.random());
         holm_runtime::rendezvous::claim_with_holder_id(node, key.clone(), duration, holder_id).await
     }
+
+    /// Renews the claim of `fence` if this client has acquired it through another member. The state
+    /// machine can't do that, because older members must apply each entry alike.
+    async fn renew_own(
+        &self,
+        node: &Handle,
+        fence: Fence,
+        duration: Duration,
+    ) -> Result<Option<Claim<Untyped>>, ClaimError> {
+        if self.id.is_none() || holder_id_of(node, fence.clone()).await? != self.id {
+            return Ok(None);
+        }
+
+        match renew_with_token(node, fence, duration).await {
+            Err(ClaimError::Lost) => Ok(None),
+            result => result.map(Some),
+        }
+    }
+}
+
+/// The result of a client's request for a claim.
+pub(crate) struct Granted {
+    pub(crate) claim: Claim<Untyped>,
+    /// Whether the client already held the claim.
+    pub(crate) is_renewal: bool,
+}
+
+impl Granted {
+    const fn renewal(claim: Claim<Untyped>) -> Self {
+        Self { claim, is_renewal: true }
+    }
+}
+
+fn warn_of_renewal_by_connection() {
+    static WARNING: Once = Once::new();
+    WARNING.call_once(|| {
+        tracing::warn!(
+            "a client has renewed a claim by its connection alone, which is deprecated, because \
+             workers that share a connection pool get the same claim; send an Idempotency-Key"
+        );
+    });
 }
 
 impl ClaimCache {
@@ -91,7 +132,7 @@ impl ClaimCache {
         duration: Duration,
         client: Claimant,
         token: Option<u64>,
-    ) -> Result<Claim<Untyped>, ClaimError> {
+    ) -> Result<Granted, ClaimError> {
         let cached = self.lock().get(&key).cloned();
 
         // Renew the cached claim if the caller has its token or, without a token, is the client
@@ -103,19 +144,33 @@ impl ClaimCache {
                 |token| token == claim.token(),
             )
         {
+            if token.is_none() && (client.id.is_none() || entry.client.id.is_none()) {
+                warn_of_renewal_by_connection();
+            }
+
             // Try to renew even if the claim has expired on this member's clock, because the
             // cluster expires the claim later.
             match node.adopt_claim::<Untyped>(claim).renew_for(duration).await {
                 Err(ClaimError::Lost) if token.is_none() => {}
-                renewed => return renewed.map(|()| claim.clone()),
+                renewed => return renewed.map(|()| Granted::renewal(claim.clone())),
             }
         }
 
         if let Some(token) = token {
-            return renew_with_token(node, Fence { key, token }, duration).await;
+            return renew_with_token(node, Fence { key, token }, duration)
+                .await
+                .map(Granted::renewal);
         }
 
-        let claim = client.claim(node, &key, duration).await?;
+        let previous = node.holder(&key);
+        let claim = match client.claim(node, &key, duration).await {
+            Err(taken @ ClaimError::Taken { token, .. }) => {
+                let own = client.renew_own(node, Fence { key, token }, duration).await?;
+                return own.map(Granted::renewal).ok_or(taken);
+            }
+            result => result?,
+        };
+        let is_renewal = previous.is_some_and(|holder| holder.token == claim.token());
 
         // `last_used_ms` is 0 because the client renews this claim itself: no idle timeout applies.
         let entry = CachedClaim {
@@ -125,7 +180,7 @@ impl ClaimCache {
             created_ms: node.clock().now(),
         };
         insert(&mut self.lock(), key, Arc::new(entry))?;
-        Ok(claim)
+        Ok(Granted { claim, is_renewal })
     }
 
     /// Returns the claim on `key` if the claim is valid on this member's clock.

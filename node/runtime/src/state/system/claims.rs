@@ -29,7 +29,7 @@ pub(crate) struct Grant {
     /// The id of the member that holds the claim.
     pub(crate) member: u64,
     /// A random number that distinguishes the claims of one member.
-    holder: u64,
+    pub(crate) holder: u64,
     /// The fencing token: the index of the entry that granted the claim.
     pub token: u64,
     /// The log time at which the claim expires, in milliseconds.

@@ -40,6 +40,14 @@ struct ClaimView {
     left_ms: u64,
 }
 
+/// The response to a request for a claim.
+#[derive(Serialize)]
+struct GrantView {
+    #[serde(flatten)]
+    claim: ClaimView,
+    renewed: bool,
+}
+
 impl ClaimView {
     /// Describes a claim (an exclusive lease on a key). The replicated state names its holder,
     /// because another member may have acquired a claim that this member has renewed.
@@ -153,8 +161,11 @@ pub(crate) async fn claim(
     input::require_empty_body(body)?;
 
     let client = Claimant { id, connection, address: caller.map(|caller| caller.address) };
-    let claim = app.claims.claim(&node, key.into(), duration, client, token).await;
-    claim_response(&node, claim)
+    let granted = app.claims.claim(&node, key.into(), duration, client, token).await;
+    let granted = granted.map_err(|error| Problem::from_claim_error(&error))?;
+
+    let claim = ClaimView::from_claim(&node, &granted.claim);
+    Ok(json_response(StatusCode::OK, &GrantView { claim, renewed: granted.is_renewal }))
 }
 
 /// Handles `GET /v1/claims/{key}`: returns this member's claim (exclusive lease) on the key, or 412
@@ -171,7 +182,8 @@ pub(crate) async fn get_claim(
     // the replicated state has the same fencing token.
     let token = app.node.holder(key.as_bytes()).map(|holder| holder.token);
     let claim = app.claims.get(key.as_bytes()).filter(|claim| Some(claim.token()) == token);
-    claim_response(&app.node, claim.ok_or(ClaimError::Lost))
+    let claim = claim.ok_or_else(|| Problem::from_claim_error(&ClaimError::Lost))?;
+    Ok(json_response(StatusCode::OK, &ClaimView::from_claim(&app.node, &claim)))
 }
 
 /// Handles `DELETE /v1/claims/{key}`: releases a claim, an exclusive lease on the key. The claim is
@@ -263,16 +275,6 @@ async fn release_with_token(node: &Handle, fence: Fence) -> Result<ClaimView, Cl
     let view = ClaimView { left_ms: 0, ..ClaimView::from_claim(node, &claim) };
     claim.release().await?;
     Ok(view)
-}
-
-fn claim_response(
-    node: &Handle,
-    claim: Result<Claim<Untyped>, ClaimError>,
-) -> Result<Response, Problem> {
-    match claim {
-        Ok(claim) => Ok(json_response(StatusCode::OK, &ClaimView::from_claim(node, &claim))),
-        Err(error) => Err(Problem::from_claim_error(&error)),
-    }
 }
 
 impl Problem {

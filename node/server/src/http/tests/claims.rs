@@ -34,6 +34,7 @@ async fn concurrent_claims_have_one_winner() {
     // The holder renews its own claim.
     let retry = claim(&router, holder, "", &[]).await;
     assert_eq!((retry.status, retry.json()["token"].as_u64()), (200, Some(token)));
+    assert_eq!([&response.json()["renewed"], &retry.json()["renewed"]], [false, true]);
     let proxied = claim(&router, holder, "", &[("x-forwarded-for", "10.0.0.1")]).await;
     assert_eq!(proxied.status, 409, "a proxied connection identifies no client");
     let with_token = claim(&router, 4, &format!("&token={token}"), &[]).await;
@@ -166,4 +167,18 @@ async fn listing_pages_claims_and_names_clients() {
     assert_eq!((&last["claims"][0]["key"], &last["more"]), (&json!("j100"), &json!(false)));
     assert!(last["claims"][1].is_null());
     assert_eq!(list("prefix=k&after=a").await["claims"][0]["client"], "127.0.0.1");
+}
+
+#[tokio::test(start_paused = true)]
+async fn claim_retry_finds_itself_on_any_member() {
+    let cluster = Cluster::<Store>::start(3).await;
+    let api = |id| Dispatcher::new(Arc::default(), cluster[id].clone());
+    let first = claim(&api(1), 1, "", &[(IDEMPOTENCY_HEADER, "a")]).await.json();
+
+    for id in 1..=3 {
+        let retry = claim(&api(id), 1, "", &[(IDEMPOTENCY_HEADER, "a")]).await.json();
+        assert_eq!((&retry["token"], &retry["renewed"]), (&first["token"], &json!(true)));
+        assert_eq!(claim(&api(id), 1, "", &[(IDEMPOTENCY_HEADER, "b")]).await.status, 409);
+        assert_eq!(claim(&api(id), 1, "", &[]).await.status, 409);
+    }
 }
