@@ -417,12 +417,16 @@ impl ClientArgs {
         let client = self.client()?;
         let within = |timeout| Retry::new(client, self.endpoints(), request, mode, timeout);
 
-        let retry = if mode == Mode::WholeState && self.timeout_source == TimeoutSource::Default {
+        let retry = if mode == Mode::WholeState && self.has_default_timeout() {
             within(parse_timeout(WHOLE_STATE_TIMEOUT)?).retrying_for(WHOLE_STATE_RETRY_WINDOW)
         } else {
             within(self.timeout_for(request))
         };
         Ok(retry.starting_at(self.preferred_endpoint.load(Relaxed)))
+    }
+
+    pub(super) fn has_default_timeout(&self) -> bool {
+        self.timeout_source == TimeoutSource::Default
     }
 
     /// Returns the time limit of a request. The default leaves time to replicate a large body over
@@ -444,7 +448,7 @@ impl ClientArgs {
         const ROUND_TRIPS: u64 = 16;
         const PROBE_TIMEOUT_DIVISOR: u32 = 5;
 
-        if self.timeout_source != TimeoutSource::Default {
+        if !self.has_default_timeout() {
             return Ok(());
         }
         let Some(endpoint) = self.endpoints().first() else { return Ok(()) };

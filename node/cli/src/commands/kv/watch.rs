@@ -2,14 +2,16 @@
 
 use super::listing::{Changes, KeyMirror, format_changes};
 use super::with_courier;
-use crate::client::ClientRequest;
+use crate::client::{ClientRequest, ClientResponse};
 use crate::commands::client::{NOT_HOLM_ERROR, check_status};
-use crate::commands::{ClientArgs, Failure, Output, StdoutWriter, print};
+use crate::commands::{ClientArgs, Failure, Output, StdoutWriter, print, print_error};
 use std::time::Duration;
 use tokio::time::sleep;
 
 /// The interval between checks that standard output is still open.
 const STDOUT_POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// The pause after all endpoints have failed.
+const OUTAGE_PAUSE: Duration = Duration::from_millis(500);
 
 /// Runs `holm kv watch`: prints key changes from any available member, until standard output is
 /// closed.
@@ -32,7 +34,7 @@ async fn stdout_closed() {
     }
 }
 
-/// Long-polls for changes and prints them. Fails once no endpoint has responded for `--timeout`.
+/// Long-polls for changes and prints them. Fails if no member responds to the first request.
 async fn follow(
     client_args: &ClientArgs,
     courier: Option<&str>,
@@ -50,6 +52,26 @@ async fn follow(
         // Applying a page also advances the cursor that `next_path` uses.
         let changed = mirror.apply(changes);
         print(format_changes(changed.iter(), output)?.as_bytes())?;
-        response = client_args.long_poll(&next_request(&mirror)).await?;
+        response = poll_through_outage(client_args, &next_request(&mirror)).await?;
+    }
+}
+
+/// Repeats a long poll until a member responds, unless the user has set `--timeout`.
+async fn poll_through_outage(
+    client_args: &ClientArgs,
+    request: &ClientRequest,
+) -> Result<ClientResponse, Failure> {
+    match client_args.long_poll(request).await {
+        Err(failure) if client_args.has_default_timeout() => {
+            print_error(&format!("waiting for the cluster: {}", failure.message));
+        }
+        result => return result,
+    }
+
+    loop {
+        sleep(OUTAGE_PAUSE).await;
+        if let Ok(response) = client_args.long_poll(request).await {
+            return Ok(response);
+        }
     }
 }
