@@ -6,6 +6,7 @@ mod endpoint;
 mod liveness;
 #[cfg(any(test, feature = "testing"))]
 pub mod mock;
+mod pools;
 mod remote;
 mod retry;
 #[cfg(test)]
@@ -24,17 +25,16 @@ use crate::web::access::Token;
 use axum::http::header::{AUTHORIZATION, DATE, RETRY_AFTER};
 use axum::http::{HeaderMap, HeaderValue, Method, Request, StatusCode};
 use bytes::Bytes;
-use holm_runtime::handle::remote::failover::{WAIT_MAX, server_timeout};
+use holm_runtime::handle::remote::failover::{Attempt, WAIT_MAX, server_timeout};
 use holm_runtime::storage::backup::NAMED_VERSION;
 use http_body_util::{BodyExt, Full, Limited};
 use hyper::body::Incoming;
-use hyper_rustls::{HttpsConnector, HttpsConnectorBuilder};
-use hyper_util::client::legacy;
-use hyper_util::client::legacy::connect::{HttpConnector, capture_connection};
-use hyper_util::rt::TokioExecutor;
+use hyper_util::client::legacy::connect::capture_connection;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
+use pools::Pools;
 use rustls::ClientConfig;
 use serde::Deserialize;
+use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
 /// The maximum size of a response body that is buffered in memory, in bytes.
@@ -116,7 +116,9 @@ pub enum Sent {
 /// An HTTP client for the Holm API, with a pool of persistent connections.
 #[derive(Clone, Debug)]
 pub struct Client {
-    http: legacy::Client<HttpsConnector<HttpConnector>, Full<Bytes>>,
+    pools: Arc<Pools>,
+    /// The position among a name's addresses, or `None` for the address that responded last.
+    position: Option<usize>,
     token: Option<Token>,
     /// Whether TLS is configured, which `https://` endpoints require.
     has_tls: bool,
@@ -138,20 +140,20 @@ impl Client {
     /// Creates a client with the given token and TLS settings.
     #[must_use]
     pub fn with(Access { token, tls }: Access) -> Self {
-        let mut connector = HttpConnector::new();
-        connector.set_nodelay(true);
-        // Let the TCP connector accept `https://` URLs too, for the TLS layer that wraps it.
-        connector.enforce_http(false);
-
         let has_tls = tls.is_some();
-        let connector = HttpsConnectorBuilder::new()
-            .with_tls_config(tls.unwrap_or_else(crate::tls::untrusting_config))
-            .https_or_http()
-            .enable_http1()
-            .wrap_connector(connector);
+        let pools = Arc::new(Pools::new(tls.unwrap_or_else(crate::tls::untrusting_config)));
+        Self { pools, position: None, token, has_tls }
+    }
 
-        let http = legacy::Client::builder(TokioExecutor::new()).build(connector);
-        Self { http, token, has_tls }
+    /// Returns a client that uses the next address of the endpoint's name with each attempt.
+    fn for_attempt(&self, endpoint: &Endpoint, attempt: Attempt) -> Self {
+        let position = self.pools.names.choose(endpoint.host(), attempt.repetition);
+        Self { position: Some(position), ..self.clone() }
+    }
+
+    /// Returns whether another attempt at `endpoint` would go to another address.
+    fn has_several_addresses(&self, endpoint: &Endpoint) -> bool {
+        self.pools.names.has_several_addresses(endpoint.host())
     }
 
     /// Sends a request once, and waits up to `timeout` for the complete response.
@@ -276,9 +278,12 @@ impl Client {
         mut request: Request<Full<Bytes>>,
         timeout: Duration,
     ) -> Result<Head, ClientError> {
+        let names = &self.pools.names;
+        let position = self.position.unwrap_or_else(|| names.choose(endpoint.host(), 0));
+
         let connection = capture_connection(&mut request);
         let exchange = async {
-            let response = self.http.request(request).await;
+            let response = self.pools.get(position).request(request).await;
             let (parts, body) = response.map_err(|error| format_sources(&error))?.into_parts();
 
             let status = parts.status;
@@ -292,7 +297,12 @@ impl Client {
                 let body = Limited::new(body, RESPONSE_BYTES_MAX).collect().await;
                 (None, body.map_err(truncated)?.to_bytes())
             };
-            Ok(Head { response: ClientResponse { status, revision, body }, retry_after, stream })
+
+            let response = ClientResponse { status, revision, body };
+            if !response.is_transient() {
+                names.prefer(endpoint.host(), position);
+            }
+            Ok(Head { response, retry_after, stream })
         };
 
         let result = tokio::time::timeout(timeout, exchange).await;

@@ -81,6 +81,10 @@ impl Endpoint {
         Self { scheme: Scheme::Http, authority: "none".into(), path: String::new() }
     }
 
+    pub(super) fn host(&self) -> &str {
+        self.authority.rsplit_once(':').map_or(&self.authority, |(host, _)| host)
+    }
+
     pub(super) fn uses_tls(&self) -> bool {
         self.scheme == Scheme::Https
     }

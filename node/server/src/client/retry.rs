@@ -162,16 +162,23 @@ async fn send_once(
         Err(error) => return Err(Failure::new(Err(error), Rank::NoResponse, Retries::Never)),
     };
 
+    let client = client.for_attempt(endpoint, attempt);
     let head = client.send_head(endpoint, http_request, attempt.timeout);
     let result = match attempt.silence_max {
         Some(silence_max) => Box::pin(client.while_alive(endpoint, silence_max, head)).await,
         None => head.await,
     };
 
-    match result {
-        Ok(head) if !head.response.is_transient() => Ok(head),
-        failed => Err(classify(request, mode, failed)),
+    let mut failure = match result {
+        Ok(head) if !head.response.is_transient() => return Ok(head),
+        failed => classify(request, mode, failed),
+    };
+
+    // The witness may share its name with members that hold data.
+    if failure.rank == Rank::Unsuitable && client.has_several_addresses(endpoint) {
+        failure.retries = Retries::Few;
     }
+    Err(failure)
 }
 
 /// Decides what a failed attempt tells the user, and whether to try its endpoint again.

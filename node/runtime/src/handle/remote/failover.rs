@@ -82,6 +82,8 @@ pub struct Profile {
 pub struct Attempt {
     /// The index of the endpoint.
     pub endpoint: usize,
+    /// The number of earlier attempts at that endpoint.
+    pub repetition: usize,
     /// The time within which the member must respond, or `None` for the member's own timeout.
     pub member_timeout: Option<Duration>,
     /// The time after which the attempt must fail.
@@ -174,6 +176,7 @@ struct Target {
     /// The earliest time of the next attempt, or `None` if the endpoint is not tried again.
     ready_at: Option<Instant>,
     backoff: Duration,
+    attempts: usize,
 }
 
 impl Target {
@@ -208,7 +211,7 @@ impl<E> Failover<E> {
             Duration::ZERO
         };
 
-        let target = |_| Target { ready_at: Some(now), backoff: BACKOFF_MIN };
+        let target = |_| Target { ready_at: Some(now), backoff: BACKOFF_MIN, attempts: 0 };
         Self {
             profile,
             timeout,
@@ -370,6 +373,8 @@ impl<E> Failover<E> {
     fn start_attempt(&mut self, target: usize) -> Attempt {
         self.next = target + 1;
         self.has_started = true;
+        let repetition = self.targets[target].attempts;
+        self.targets[target].attempts += 1;
 
         // The member is told to respond within `member_timeout`. The client waits somewhat longer,
         // and then takes the member for frozen, unless it works on its whole state.
@@ -395,7 +400,7 @@ impl<E> Failover<E> {
 
         let silence_max = self.time_per_endpoint().min(STALL_TIMEOUT_MAX);
         let silence_max = (self.profile.mode == Mode::WholeState).then_some(silence_max);
-        Attempt { endpoint: target, member_timeout, timeout, silence_max }
+        Attempt { endpoint: target, repetition, member_timeout, timeout, silence_max }
     }
 
     /// Returns the time after which the attempt that starts now is hedged: another attempt starts

@@ -64,11 +64,20 @@ impl HttpTransport {
         let outgoing = self.client.build_request(endpoint, &outgoing, attempt.member_timeout);
         let outgoing = outgoing.map_err(|error| rejected(INVALID_SETTING, describe(&error)))?;
 
-        let head = self.client.send_head(endpoint, outgoing, attempt.timeout).await;
+        let client = self.client.for_attempt(endpoint, attempt);
+        let head = client.send_head(endpoint, outgoing, attempt.timeout).await;
         let Head { response, retry_after, stream, .. } =
             head.map_err(|error| connection_fault(request, &error))?;
         let Some(stream) = stream else {
-            return Err(response_fault(endpoint, &response, retry_after));
+            return Err(match response_fault(endpoint, &response, retry_after) {
+                // The witness may share its name with members that hold data.
+                Fault::Response { error: Error::Witness, .. }
+                    if client.has_several_addresses(endpoint) =>
+                {
+                    Fault::NotSent(format!("{endpoint} is the witness"))
+                }
+                fault => fault,
+            });
         };
 
         let lost = |cause: String| Fault::NoResponse(format!("{endpoint}: {cause}"));
