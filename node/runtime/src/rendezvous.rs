@@ -12,4 +12,4 @@ pub use claim::{
     renew_with_token,
 };
 pub use error::ClaimError;
-pub use listing::{ListedClaim, list_claims};
+pub use listing::{ListedClaim, WAITER_MARKER, list_claims};

@@ -12,6 +12,8 @@ mod holder;
 #[cfg(unix)]
 mod job;
 #[cfg(unix)]
+mod queue;
+#[cfg(unix)]
 mod sentinel;
 #[cfg(unix)]
 mod tree;

@@ -33,9 +33,9 @@ pub(super) struct LocksArgs {
 
 /// One page of the response to `GET /v1/claims`.
 #[derive(Deserialize)]
-struct Page {
-    claims: Vec<HeldLock>,
-    more: bool,
+pub(super) struct Page {
+    pub(super) claims: Vec<HeldLock>,
+    pub(super) more: bool,
 }
 
 /// A claim in a listing, or in the response to an attempt to acquire it.
@@ -43,7 +43,7 @@ struct Page {
 pub(super) struct HeldLock {
     /// Empty in the response to a conflict.
     #[serde(default)]
-    key: String,
+    pub(super) key: String,
     member: u64,
     pub(super) token: u64,
     left_ms: u64,
@@ -66,7 +66,7 @@ pub(super) async fn run(args: &LocksArgs) -> Result<(), Failure> {
     }
 }
 
-fn page_request(prefix: &str, after: Option<&HeldLock>) -> ClientRequest {
+pub(super) fn page_request(prefix: &str, after: Option<&HeldLock>) -> ClientRequest {
     let after = after.map_or(String::new(), |lock| format!("&after={}", percent_encode(&lock.key)));
     ClientRequest::get(format!("/v1/claims?prefix={}{after}", percent_encode(prefix)))
 }

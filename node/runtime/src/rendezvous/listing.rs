@@ -18,6 +18,9 @@ pub struct ListedClaim {
     pub left_ms: u64,
 }
 
+/// Follows a lock's name in the keys of the claims with which `holm lock` orders its waiters.
+pub const WAITER_MARKER: &str = "/.holm-waiter/";
+
 /// Returns up to `count_max` claims whose keys are text, start with `prefix` and sort after
 /// `after`. The result may be stale.
 pub fn list_claims(
@@ -43,6 +46,12 @@ pub fn list_claims(
                 left_ms: grant.expires.saturating_sub(now.0),
             })
         });
-        listed.take(count_max).collect()
+
+        // A waiter holds no lock, so it is listed only on request.
+        let shows_waiters = prefix.contains(WAITER_MARKER);
+        listed
+            .filter(|claim| shows_waiters || !claim.key.contains(WAITER_MARKER))
+            .take(count_max)
+            .collect()
     })
 }

@@ -1,10 +1,11 @@
 //! Waits for the lock of `holm lock`, also through an outage of the cluster.
 
 use super::holder::{Lock, POLL_INTERVAL, now};
+use super::queue::Queue;
 use super::{EXIT_NOT_STARTED, LockArgs};
 use crate::client::{ClientRequest, percent_encode, tls_hint};
 use crate::commands::client::{NOT_HOLM_ERROR, check_status, fetch_json};
-use crate::commands::locks::HeldLock;
+use crate::commands::locks::{HeldLock, Page, page_request};
 use crate::commands::{Failure, print_error};
 use crate::interrupt;
 use axum::http::{Method, StatusCode};
@@ -15,10 +16,11 @@ use tokio::time::sleep;
 
 const EXIT_BUSY: u8 = 124;
 
-/// The interval between the reads of a waiter that others keep overtaking.
+/// Short jobs need quick reads, so their interval is the time waited, divided by this number.
+const POLL_DIVISOR: u32 = 4;
 const POLL_INTERVAL_MIN: Duration = Duration::from_millis(10);
-/// The time after which a waiter tries to acquire the claim anyway, because its reads may be stale.
-const ATTEMPT_INTERVAL: Duration = Duration::from_secs(5);
+/// The time for which a free lock is left to each earlier waiter, which may have been killed.
+const TURN_TIMEOUT: Duration = Duration::from_secs(2);
 /// The time for which an interrupted waiter awaits a response, which may grant it the lock.
 const LAST_RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -33,7 +35,7 @@ pub(super) async fn acquire(args: &LockArgs) -> Result<Lock<'_>, Failure> {
         args,
         claim: ClientRequest::idempotent(Method::PUT, path, ""),
         deadline: args.wait.map(|wait| now() + wait),
-        poll_interval: POLL_INTERVAL,
+        queue: Queue::new(args),
     };
 
     interrupt::defer();
@@ -41,10 +43,18 @@ pub(super) async fn acquire(args: &LockArgs) -> Result<Lock<'_>, Failure> {
         interrupt::wait().await;
         sleep(LAST_RESPONSE_TIMEOUT).await;
     };
-    tokio::select! {
+    let result = tokio::select! {
         result = waiter.run() => result,
         () = abandoned => Err(interrupted()),
-    }
+    };
+
+    waiter.queue.leave().await;
+    result
+}
+
+/// Sleeps until the next read of a waiter for which nothing has changed `since` that time.
+async fn pause(since: Duration) {
+    sleep(((now() - since) / POLL_DIVISOR).clamp(POLL_INTERVAL_MIN, POLL_INTERVAL)).await;
 }
 
 pub(super) fn not_started(failure: Failure) -> Failure {
@@ -59,7 +69,7 @@ struct Waiter<'a> {
     args: &'a LockArgs,
     claim: ClientRequest,
     deadline: Option<Duration>,
-    poll_interval: Duration,
+    queue: Queue<'a>,
 }
 
 /// The outcome of an attempt to acquire the lock.
@@ -88,6 +98,7 @@ impl<'a> Waiter<'a> {
                         let message = format!("the lock `{name}` is held {holder}; {hint}");
                         return Err(Failure { code: EXIT_BUSY, message });
                     }
+                    self.queue.keep_place().await;
                     if is_news {
                         let holder = held.describe(&self.args.client_args, name).await;
                         print_error(&format!("waiting for the lock `{name}`, held {holder}"));
@@ -109,7 +120,13 @@ impl<'a> Waiter<'a> {
     }
 
     /// Requests the claim. Fails on a refusal that no waiting can change.
-    async fn attempt(&self) -> Result<Attempt<'a>, Failure> {
+    async fn attempt(&mut self) -> Result<Attempt<'a>, Failure> {
+        match self.wait_for_turn().await {
+            Ok(None) => {}
+            Ok(Some(held)) => return Ok(Attempt::Held(held)),
+            Err(failure) => return Ok(Attempt::Unavailable(failure)),
+        }
+
         let client_args = &self.args.client_args;
         let sent_at = now();
         let response = match client_args.send_within(&self.claim, client_args.timeout).await {
@@ -121,8 +138,37 @@ impl<'a> Waiter<'a> {
         }
 
         let granted: HeldLock = check_status(response)?.json().ok_or(NOT_HOLM_ERROR)?;
+        self.queue.leave().await;
         let lock = Lock::confirm(self.args, granted.token, sent_at).await;
         Ok(lock.map_or_else(Attempt::Unavailable, Attempt::Acquired))
+    }
+
+    /// Leaves a free lock to the earlier waiters. Returns the holder, or `None` once it is this
+    /// contender's turn.
+    async fn wait_for_turn(&mut self) -> Result<Option<HeldLock>, Failure> {
+        let LockArgs { name, client_args, .. } = self.args;
+        let mut previous_count = 0;
+        let mut moved_at = now();
+        loop {
+            // Once `--wait` is over, a free lock gets only one more turn to find its holder.
+            let count = self.queue.count_ahead().await?;
+            let count = if self.has_time() { count } else { count.min(1) };
+            if count != previous_count {
+                previous_count = count;
+                moved_at = now();
+            }
+            if now() >= moved_at + TURN_TIMEOUT * u32::try_from(count)? {
+                return Ok(None);
+            }
+
+            let page: Page = fetch_json(client_args, &page_request(name, None)).await?;
+            if let Some(held) = page.claims.into_iter().find(|claim| claim.key == *name) {
+                return Ok(Some(held));
+            }
+
+            self.queue.keep_place().await;
+            pause(moved_at).await;
+        }
     }
 
     /// Returns whether a failure of the first attempt is worth waiting out. A mistake in the
@@ -132,19 +178,15 @@ impl<'a> Waiter<'a> {
         is_limited || self.read_token().await.is_ok()
     }
 
-    /// Polls until the holder with `token` is gone, or another attempt is due. Unlike an attempt, a
-    /// read appends nothing to the log.
+    /// Polls until the holder with `token` is gone, or a failed write shows that reads may be stale.
     async fn wait_for_release(&mut self, token: u64) {
-        let next_attempt = now() + ATTEMPT_INTERVAL;
-        while now() < next_attempt && self.has_time() && interrupt::received().is_none() {
-            sleep(self.poll_interval).await;
+        let since = now();
+        while self.has_time() && interrupt::received().is_none() && self.queue.keep_place().await {
+            pause(since).await;
             if self.read_token().await.ok().flatten() != Some(token) {
-                // If another contender is faster, this one gets a better chance the next time.
-                self.poll_interval = POLL_INTERVAL_MIN.max(self.poll_interval / 2);
                 return;
             }
         }
-        self.poll_interval = POLL_INTERVAL;
     }
 
     /// Returns the holder's fencing token from a member's local state, which needs no quorum.
