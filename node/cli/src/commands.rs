@@ -6,9 +6,12 @@ mod cert;
 mod client;
 mod completions;
 mod courier;
+mod data_dir;
 mod init;
 mod input;
 mod inspect;
+#[cfg(unix)]
+mod install;
 mod join;
 mod keygen;
 mod keys;
@@ -124,6 +127,8 @@ fn run(command: Command) -> Result<ExitCode, Failure> {
         Command::Inspect { target: Inspect::Wal(args) } => return inspect::wal(&args),
         Command::Inspect { target: Inspect::Backup(args) } => backup::inspect(&args),
         Command::Inspect { target: Inspect::Bundle(args) } => courier::inspect::run(&args),
+        #[cfg(unix)]
+        Command::Install(args) => install::run(&args),
         Command::Init(args) => init::run(&args),
         Command::Keygen(args) => keygen::run(&args),
         Command::Token { action } => token::run(&action),
@@ -220,6 +225,10 @@ enum Command {
     /// Generate the configuration files, shared secret and keys for a new cluster
     #[command(override_usage = init::USAGE, after_help = init::EXAMPLES)]
     Init(init::InitArgs),
+    /// Put a member's files where the systemd unit reads them
+    #[cfg(unix)]
+    #[command(after_help = install::EXAMPLES)]
+    Install(install::InstallArgs),
     /// Generate a key pair for a member or courier, or a shared secret
     #[command(after_help = keygen::EXAMPLES)]
     Keygen(keygen::KeygenArgs),

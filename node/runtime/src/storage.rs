@@ -4,6 +4,7 @@
 pub(crate) mod alarm;
 pub mod backup;
 pub(crate) mod capabilities;
+pub mod contents;
 pub(crate) mod endorsements;
 pub(crate) mod export;
 pub(crate) mod identity;

@@ -213,7 +213,8 @@ fn choose_storage(args: &JoinArgs) -> Result<(Storage, String), Failure> {
 
     // The default is relative to `holm.toml`, whereas a given path is relative to the working
     // directory, and must therefore be made absolute.
-    let path = overrides.data_dir.map_or_else(|| Ok("data".into()), std::path::absolute)?;
+    let path = overrides.data_dir.or_else(super::data_dir::state_directory);
+    let path = path.map_or_else(|| Ok("data".into()), std::path::absolute)?;
     let text = path.to_str().ok_or("--data-dir is not UTF-8; choose another directory")?;
     Ok((Storage::Disk(args.dir.join(&path)), format!("data_dir = {}", toml_string(text))))
 }

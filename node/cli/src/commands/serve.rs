@@ -2,18 +2,19 @@
 
 mod dev;
 
-use super::{Failure, print, with_runtime};
+use super::{Failure, data_dir, print, with_runtime};
 use crate::interrupt;
 use clap::Args;
+use holm_runtime::config::Start;
 use holm_runtime::config::stop::Stop;
-use holm_server::file::{HttpOverrides, Overrides};
+use holm_server::file::{HttpOverrides, Overrides, ServeConfig};
 use holm_server::log::Log;
 use holm_server::serve::{Bootstrap, ServeError, check, serve};
 use holm_server::signals::Control;
 use holm_server::terminal::format_warnings;
 use holm_server::{file, limits, log};
 use std::io::{IsTerminal, Read};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use tokio::sync::oneshot;
 use tracing_subscriber::filter::{LevelFilter, Targets};
@@ -81,8 +82,11 @@ pub(super) fn run(args: &ServeArgs) -> Result<ExitCode, Failure> {
     if args.check
         && let Some(path) = &args.config
     {
+        let overrides = data_dir::with_state_directory(path, &args.overrides);
         let (config, http_options) =
-            file::load(path, &args.overrides, &args.http).map_err(Failure::usage)?;
+            file::load(path, &overrides, &args.http).map_err(Failure::usage)?;
+        check_bootstrap(args, path, &config)?;
+
         print(check(config, start_mode(args)).map_err(to_failure)?.as_bytes())?;
         print(format_warnings(&http_options.certificate_warnings()).as_bytes())?;
         return Ok(ExitCode::SUCCESS);
@@ -131,7 +135,10 @@ fn run_member(args: &ServeArgs, log: &Log) -> Result<(), Failure> {
 
     let mut overrides = args.overrides.clone();
     let (path, _temporary) = match &args.config {
-        Some(path) => (path.clone(), None),
+        Some(path) => {
+            overrides = data_dir::with_state_directory(path, &overrides);
+            (path.clone(), None)
+        }
         None => {
             dev::check_address(args)?;
             dev::prepare_cluster(&mut overrides, log)?
@@ -141,11 +148,21 @@ fn run_member(args: &ServeArgs, log: &Log) -> Result<(), Failure> {
     let load_file = if args.no_auth { file::load_without_auth } else { file::load };
     let load = || load_file(&path, &overrides, &args.http);
     let (config, http_options) = load().map_err(Failure::usage)?;
+    check_bootstrap(args, &path, &config)?;
+
     let reload = || load().map(|(_, http_options)| http_options);
 
     with_runtime(http_options.thread_layout, |runtime| {
         serve(runtime, config, http_options, &reload, start_mode(args), control).map_err(to_failure)
     })
+}
+
+/// Refuses a start that could form an empty cluster although the member has data.
+fn check_bootstrap(args: &ServeArgs, path: &Path, config: &ServeConfig) -> Result<(), Failure> {
+    if !matches!(start_mode(args), Bootstrap::Always | Bootstrap::IfEmpty) {
+        return Ok(());
+    }
+    data_dir::check_overridden(path, &config.clone().into_config(Start::Join))
 }
 
 /// Turns signals into requests to shut the member down, or to reload its files.

@@ -32,7 +32,8 @@ impl MemberOverrides {
     }
 
     pub(super) fn load(&self, config: &Path) -> Result<(ServeConfig, HttpOptions), Failure> {
-        file::load(config, &self.member, &self.http).map_err(Failure::usage)
+        let member = super::data_dir::with_state_directory(config, &self.member);
+        file::load(config, &member, &self.http).map_err(Failure::usage)
     }
 }
 
