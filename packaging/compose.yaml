@@ -13,8 +13,10 @@ x-member: &member
     test: ["CMD", "holm", "status", "--ready", "--endpoint", "https://127.0.0.1:7680", "--ca", "/etc/holm/ca.pem"]
     interval: 5s
     start_period: 1m
-  restart: unless-stopped
+  # With `unless-stopped`, a container that has received any signal stays down after a reboot.
+  restart: always
   read_only: true
+  tmpfs: [/tmp]
   cap_drop: [ALL]
   mem_limit: 1g
   ulimits:

@@ -13,6 +13,16 @@ spec:
     - { name: peers, port: 7600 }
     - { name: https, port: 7680 }
 ---
+# For clients: only the members that are ready.
+apiVersion: v1
+kind: Service
+metadata:
+  name: holm-client
+spec:
+  selector: { app: holm }
+  ports:
+    - { name: https, port: 7680 }
+---
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:
@@ -59,8 +69,8 @@ spec:
           args: ["serve", "--bootstrap-if-empty", "--config", "/etc/holm/$(POD)/holm.toml"]
           env:
             - { name: POD, valueFrom: { fieldRef: { fieldPath: metadata.name } } }
-            - { name: HOLM_LISTEN, value: "0.0.0.0:7600" }
-            - { name: HOLM_HTTP, value: "0.0.0.0:7680" }
+            - { name: HOLM_LISTEN, value: "*:7600" }
+            - { name: HOLM_HTTP, value: "*:7680" }
             - { name: HOLM_TOPOLOGY, value: "/etc/holm/topology/topology.toml" }
           # A member responds only after it has loaded its snapshot.
           startupProbe:
@@ -85,11 +95,13 @@ spec:
             capabilities: { drop: [ALL] }
           volumeMounts:
             - { name: data, mountPath: /var/lib/holm }
+            - { name: tmp, mountPath: /tmp }
             - { name: topology, mountPath: /etc/holm/topology }
             - { name: holm-1, mountPath: /etc/holm/holm-1 }
             - { name: holm-2, mountPath: /etc/holm/holm-2 }
             - { name: holm-3, mountPath: /etc/holm/holm-3 }
       volumes:
+        - { name: tmp, emptyDir: {} }
         - { name: topology, configMap: { name: holm-topology } }
         - { name: holm-1, secret: { secretName: holm-1, defaultMode: 0440 } }
         - { name: holm-2, secret: { secretName: holm-2, defaultMode: 0440 } }

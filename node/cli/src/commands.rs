@@ -23,6 +23,8 @@ mod manual;
 mod members;
 mod output;
 mod recover;
+#[cfg(unix)]
+mod reload;
 mod rendezvous;
 mod serve;
 mod settings;
@@ -129,6 +131,8 @@ fn run(command: Command) -> Result<ExitCode, Failure> {
         Command::Inspect { target: Inspect::Bundle(args) } => courier::inspect::run(&args),
         #[cfg(unix)]
         Command::Install(args) => install::run(&args),
+        #[cfg(unix)]
+        Command::Reload(args) => reload::run(&args),
         Command::Init(args) => init::run(&args),
         Command::Keygen(args) => keygen::run(&args),
         Command::Token { action } => token::run(&action),
@@ -235,6 +239,10 @@ enum Command {
     /// Run a cluster member
     #[command(override_usage = serve::USAGE, after_help = serve::EXAMPLES)]
     Serve(Box<serve::ServeArgs>),
+    /// Reload a member's secrets, tokens and certificates, and fail if it rejects them
+    #[cfg(unix)]
+    #[command(after_help = reload::EXAMPLES)]
+    Reload(reload::ReloadArgs),
     /// Show a three-member cluster surviving a leader crash (under 20 seconds)
     #[command(override_usage = DEMO_USAGE, after_help = DEMO_EXAMPLES)]
     Demo(DemoArgs),

@@ -1,12 +1,11 @@
 //! The member process of `holm serve`: [`serve`] opens the node and serves HTTP until a signal
 //! arrives or the node stops. [`check`] only verifies that the member could start.
-//!
-//! On SIGHUP, the member re-reads the shared secrets, the HTTP tokens and the TLS certificates. If
-//! a file is invalid, the previous settings stay in effect and an error is logged.
 
 mod preflight;
+mod reload;
 
 pub use preflight::check;
+pub use reload::{RELOAD_SOCKET_VARIABLE, RELOADED};
 
 use crate::admin::{Admin, bind_error, record_reload};
 use crate::connections::{HttpServer, Routes};
@@ -143,6 +142,8 @@ async fn run_member(
         None => http_routes,
     };
     let server = admin.server(Routes::Member(http_routes.clone()), stop.clone(), drain_timeout);
+    let reloader = reload::Reloader { admin, node: node.handle(), load: &load_config };
+    let reload_socket = reloader.serve_socket();
     systemd::notify_ready();
 
     // Run until all connections have closed after a shutdown request, the time for draining them
@@ -156,7 +157,8 @@ async fn run_member(
         stop = node.stopped() => Err(ServeError::Stopped { node: member_id, stop }),
         never = expiry::monitor(node.handle(), &admin.certificates) => match never {},
         never = store_limit.enforce(&node, admin.gate.slots()) => match never {},
-        never = reload_on_signal(admin, &node, load_config, &reload_signal) => match never {},
+        never = reloader.serve_signal(&reload_signal) => match never {},
+        never = reload_socket => match never {},
         never = warn_of_unlisted_member(&node, &topology), if bootstrap_if_empty => match never {},
     };
 
@@ -389,29 +391,4 @@ async fn drain_requests(mut stop: watch::Receiver<bool>, http: &Dispatcher, time
     let _ = stop.wait_for(|stop| *stop).await;
     http.end_long_polls();
     tokio::time::sleep(timeout + ABORT_TIMEOUT).await;
-}
-
-/// Reloads the secrets, tokens and certificates each time `signal` is notified, and logs errors.
-async fn reload_on_signal(
-    admin: &Admin,
-    node: &Node<Store>,
-    load: impl Fn() -> Result<HttpOptions, FileError>,
-    signal: &Notify,
-) -> Infallible {
-    let outcome = "were not reloaded, the previous ones stay in effect";
-    loop {
-        signal.notified().await;
-
-        let secrets = admin.reload_secrets(node.handle()).await;
-        let serving = load().and_then(|options| admin.reload_serving(&options.admin));
-        record_reload(node.handle(), &secrets, &serving);
-
-        if let Err(error) = secrets {
-            tracing::error!("the secrets {outcome}: {error}");
-        }
-
-        if let Err(error) = serving {
-            tracing::error!("tokens and certificates for HTTP {outcome}: {error}");
-        }
-    }
 }
