@@ -31,6 +31,7 @@ mod settings;
 mod snapshot;
 mod status;
 mod token;
+mod topology;
 mod usage;
 mod verify;
 
@@ -133,6 +134,7 @@ fn run(command: Command) -> Result<ExitCode, Failure> {
         Command::Install(args) => install::run(&args),
         #[cfg(unix)]
         Command::Reload(args) => reload::run(&args),
+        Command::Topology(args) => block_on(topology::run(&args)),
         Command::Init(args) => init::run(&args),
         Command::Keygen(args) => keygen::run(&args),
         Command::Token { action } => token::run(&action),
@@ -341,6 +343,9 @@ enum Command {
         #[command(flatten)]
         client_args: ClientArgs,
     },
+    /// Print or update a topology file with the members of a cluster or a backup
+    #[command(after_help = topology::EXAMPLES)]
+    Topology(topology::TopologyArgs),
     /// Transfer leadership to another member
     #[command(after_help = members::TRANSFER_EXAMPLES)]
     Transfer {

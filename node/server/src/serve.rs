@@ -7,7 +7,7 @@ mod reload;
 pub use preflight::check;
 pub use reload::{RELOAD_SOCKET_VARIABLE, RELOADED};
 
-use crate::admin::{Admin, bind_error, record_reload};
+use crate::admin::{Admin, bind_error};
 use crate::connections::{HttpServer, Routes};
 use crate::file::{HttpOptions, ServeConfig, Storage};
 use crate::http::{Dispatcher, StartupRoutes};
@@ -32,7 +32,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::net::TcpListener;
 use tokio::runtime::Handle;
-use tokio::sync::{Notify, watch};
+use tokio::sync::watch;
 
 /// The interval at which the membership is compared with the topology file.
 const TOPOLOGY_CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -187,7 +187,7 @@ async fn warn_of_unlisted_member(node: &Node<Store>, topology: &Topology) -> Inf
 
     tracing::warn!(
         "the topology file lacks member {id}, so the listed members would form a second cluster if \
-         all of them lost their data while it is unreachable; add member {id} to the file, or \
+         all of them lost their data while it is unreachable; run `holm topology --update`, or \
          remove --bootstrap-if-empty"
     );
     std::future::pending().await

@@ -127,6 +127,16 @@ impl Topology {
         }
     }
 
+    /// Builds a topology with the islands that `members` and `links` name.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn from_parts(members: Vec<Member>, links: Vec<Link>) -> Self {
+        let member_islands = members.iter().map(|member| &member.island);
+        let link_islands = links.iter().flat_map(|link| [&link.from, &link.to]);
+        let names: BTreeSet<_> = member_islands.chain(link_islands).cloned().collect();
+        Self { islands: names.into_iter().map(|name| Island { name }).collect(), members, links }
+    }
+
     /// Returns the member with this id.
     #[must_use]
     pub fn member(&self, id: u64) -> Option<&Member> {

@@ -1,8 +1,10 @@
 //! `holm backup`, `holm restore` and `holm inspect backup`.
 
 use super::client::{WHOLE_STATE_TIMEOUT, consistency_query};
+use super::input::Input;
 use super::settings::{MemberOverrides, describe_data_dir};
-use super::{ClientArgs, Consistency, Failure, print};
+use super::topology::is_same_cluster;
+use super::{ClientArgs, Consistency, Failure, print, print_error};
 use crate::client::ClientRequest;
 use crate::interrupt;
 use crate::progress::Spinner;
@@ -12,6 +14,7 @@ use holm_runtime::cluster::fault_tolerance::topology_warnings;
 use holm_runtime::config::environment::Environment;
 use holm_runtime::config::{Config, Start, Storage};
 use holm_runtime::storage::backup::{BackupFile, BackupHeader, BackupVerifier};
+use holm_runtime::storage::contents::Contents;
 use holm_runtime::storage::index_jump::clock_warning;
 use holm_runtime::storage::open::system_environment;
 use holm_runtime::storage::recover::NodeIds;
@@ -20,7 +23,8 @@ use holm_runtime::storage::stage::{Staged, stage_from};
 use holm_server::setup::{parent_directory, persist};
 use holm_server::terminal::format_warnings;
 use std::ffi::OsString;
-use std::io::{self, IsTerminal, Write};
+use std::fs::File;
+use std::io::{self, IsTerminal, Seek, Write};
 use std::path::{Path, PathBuf};
 use tempfile::NamedTempFile;
 
@@ -32,6 +36,7 @@ Examples:
 pub(super) const RESTORE_EXAMPLES: &str = "\
 Examples:
   holm restore harbour.backup --stage --config node1/holm.toml    # likewise on each machine
+  gunzip < harbour.backup.gz | holm restore - --stage --config node1/holm.toml
   holm restore harbour.backup --config new/node1/holm.toml --config new/node2/holm.toml \\
       --config new/node3/holm.toml
   holm restore harbour.backup --of harbour --config trial/node1/holm.toml";
@@ -55,11 +60,14 @@ pub(super) struct BackupArgs {
 
 #[derive(Args)]
 pub(super) struct RestoreArgs {
-    /// Backup file
+    /// Backup file, or - for standard input
     file: PathBuf,
     /// Restore machine by machine: the members form one cluster once each has staged the same file
     #[arg(long)]
     stage: bool,
+    /// Stage the backup although the topology file lacks some of its members
+    #[arg(long, requires = "stage")]
+    allow_fewer_members: bool,
     /// Configuration file of a member; without --stage, repeat for each member of the new cluster
     #[arg(long, env = "HOLM_CONFIG", value_name = "FILE", required = true)]
     config: Vec<PathBuf>,
@@ -73,7 +81,7 @@ pub(super) struct RestoreArgs {
 
 #[derive(Args)]
 pub(super) struct InspectArgs {
-    /// Backup file
+    /// Backup file, or - for standard input
     file: PathBuf,
 }
 
@@ -207,7 +215,7 @@ fn read_error(path: &Path, error: &io::Error) -> String {
 
 /// Runs `holm inspect backup`: verifies the backup file and prints a summary.
 pub(super) fn inspect(args: &InspectArgs) -> Result<(), Failure> {
-    let file = open_backup(&args.file)?;
+    let file = open_backup(&args.file, None)?;
     let mut text = summary(file.header());
     text += &describe_fingerprint(&file);
     print(text.as_bytes())
@@ -217,9 +225,29 @@ fn describe_fingerprint(file: &BackupFile) -> String {
     format!("fingerprint {}\n", file.fingerprint_hex())
 }
 
-fn open_backup(path: &Path) -> Result<BackupFile, String> {
-    BackupFile::open(path).map_err(|error| match error.kind() {
+/// Opens and verifies a backup. For the restore of a `member`, a pipe is copied to its disk, since
+/// the temporary directory may be small or read-only.
+pub(super) fn open_backup(path: &Path, member: Option<&Config>) -> Result<BackupFile, String> {
+    let mut file = if path == Path::new("-") {
+        Input::open(path)?.file
+    } else {
+        File::open(path).map_err(|error| read_error(path, &error))?
+    };
+    if file.is_terminal() {
+        return Err("a backup is binary; redirect standard input, or name a file".into());
+    }
+
+    let mut copy = None;
+    let can_read_again = matches!(file.stream_position(), Ok(0));
+    if !can_read_again && let Some(Config { storage: Storage::Disk(data_dir), .. }) = member {
+        let directory = data_dir.ancestors().find(|path| path.is_dir()).unwrap_or(Path::new("."));
+        let created = tempfile::tempfile_in(directory);
+        copy = Some(created.map_err(|error| write_error(directory, &error))?);
+    }
+
+    BackupFile::read(file, copy).map_err(|error| match error.kind() {
         io::ErrorKind::InvalidData => format!("{}: {error}", path.display()),
+        io::ErrorKind::StorageFull => write_error(Path::new("data_dir"), &error),
         _ => read_error(path, &error),
     })
 }
@@ -252,8 +280,12 @@ fn load_members(args: &RestoreArgs) -> Result<Vec<Config>, Failure> {
     Ok(members)
 }
 
-/// Runs `holm restore --stage` for one member.
-async fn stage(args: &RestoreArgs, config: &Config) -> Result<(), Failure> {
+/// Runs `holm restore --stage` for one member. `file` keeps the backup for further members.
+async fn stage(
+    args: &RestoreArgs,
+    config: &Config,
+    file: &mut Option<BackupFile>,
+) -> Result<(), Failure> {
     const START: &str = "Start it with --bootstrap-if-empty.";
     let node = config.node;
 
@@ -263,11 +295,16 @@ async fn stage(args: &RestoreArgs, config: &Config) -> Result<(), Failure> {
         return print(text.as_bytes());
     }
 
-    let file = open_backup(&args.file)?;
+    let file = match file {
+        Some(file) => file,
+        None => file.insert(open_backup(&args.file, Some(config))?),
+    };
+    check_topology(args, file.header(), config)?;
+
     let index = file.header().index();
     let source_cluster = args.of.as_ref().unwrap_or(&config.cluster);
     let env = system_environment(&config.storage)?;
-    if stage_from(&file, source_cluster, config, &env).await? == Staged::AlreadyRestored {
+    if stage_from(file, source_cluster, config, &env).await? == Staged::AlreadyRestored {
         let text = format!(
             "member {node} was already restored from this backup; nothing was changed.\n\
              To return to the backup's state, first empty the data_dir of every member.\n"
@@ -276,33 +313,51 @@ async fn stage(args: &RestoreArgs, config: &Config) -> Result<(), Failure> {
     }
 
     warn_if_clock_unreliable(index, &env);
-    warn_of_unlisted_members(file.header(), config);
 
     let ids = NodeIds(config.topology.members.iter().map(|member| member.id).collect());
     let mut text = format!(
         "staged cluster {source_cluster} up to index {index} for member {node}. {START}\n\
          The new cluster forms once members {ids} run, and have staged the same file.\n"
     );
-    text += &describe_fingerprint(&file);
+    text += &describe_fingerprint(file);
     text += &describe_data_dir(config);
     print(text.as_bytes())
 }
 
-/// Warns if the topology file lacks members of the backup, such as those that joined later.
-fn warn_of_unlisted_members(backup: &BackupHeader, config: &Config) {
-    let is_unlisted = |id: &u64| config.topology.member(*id).is_none();
-    let unlisted: Vec<u64> = backup.members().filter(is_unlisted).collect();
-    if unlisted.is_empty() {
-        return;
+/// Refuses an outdated topology file of the backup's own cluster, and warns of other differences.
+fn check_topology(
+    args: &RestoreArgs,
+    backup: &BackupHeader,
+    config: &Config,
+) -> Result<(), Failure> {
+    const HINT: &str = "run `holm topology --backup FILE --update TOPOLOGY` on each machine";
+
+    // A repeated command changes nothing once the cluster has formed.
+    if matches!(&config.storage, Storage::Disk(path) if Contents::of(path, config) == Contents::Data)
+    {
+        return Ok(());
     }
 
-    // A failure to write to standard error can't be reported anywhere.
-    let _ = writeln!(
-        io::stderr(),
-        "holm: warning: the topology file lacks members of the backup: {}. The new cluster forms \
-         without them, unless you add them to that file on each machine before the start",
-        NodeIds(unlisted)
-    );
+    let members = backup.topology_members()?;
+    let topology = &config.topology;
+    let is_own = backup.cluster() == config.cluster && is_same_cluster(&members, topology);
+    let unlisted: Vec<u64> = backup.members().filter(|id| topology.member(*id).is_none()).collect();
+
+    // Other differences lose no member, and the file may be newer than the backup.
+    if unlisted.is_empty() {
+        if is_own && topology.members.iter().any(|entry| !members.contains(entry)) {
+            let problem = "the topology file differs from the backup's members";
+            print_error(&format!("warning: {problem}; if the file is outdated, {HINT}"));
+        }
+        return Ok(());
+    }
+
+    let problem = format!("the topology file lacks members of the backup: {}", NodeIds(unlisted));
+    if is_own && !args.allow_fewer_members {
+        return Err(format!("{problem}; {HINT}, or pass --allow-fewer-members").into());
+    }
+    print_error(&format!("warning: {problem}. The new cluster forms without them"));
+    Ok(())
 }
 
 /// Warns that a restore has created a whole cluster from only some members of the topology.
@@ -321,13 +376,14 @@ fn warn_of_subset(left_out: &NodeIds) {
 pub(super) async fn restore(args: &RestoreArgs) -> Result<(), Failure> {
     let members = load_members(args)?;
     if args.stage {
+        let mut file = None;
         for config in &members {
-            stage(args, config).await?;
+            stage(args, config, &mut file).await?;
         }
         return Ok(());
     }
 
-    let file = open_backup(&args.file)?;
+    let file = open_backup(&args.file, members.first())?;
     let backup = file.header();
     if let Some(config) = members.iter().find(|config| config.storage == Storage::Memory) {
         let problem =

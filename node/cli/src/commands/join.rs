@@ -37,8 +37,8 @@ Examples:
 The new member gets the cluster's tokens and client CAs. To serve HTTPS, first put tls.pem and
 tls.key from `holm cert new` into --dir, and pass --http.";
 
-const TOPOLOGY_REMINDER: &str = "Copy this member's entries in topology.toml into the other \
-    members' files, because a restore takes its members from them.\n";
+const TOPOLOGY_REMINDER: &str = "Run `holm topology --update FILE` on the other members' topology files, \
+    because a restore takes its members from them.\n";
 
 #[derive(Args)]
 pub(super) struct JoinArgs {

@@ -335,6 +335,7 @@ impl StartOptions {
         let entropy = Arc::clone(&env.entropy);
         let command_budget = MemoryBudget::new(Limit::WaitingBytes, config.waiting_bytes_max);
         let cluster = config.cluster.clone();
+        let links = config.topology.links.clone();
         let join_server = JoinServer::new(&config);
 
         let DriverHandle {
@@ -356,6 +357,7 @@ impl StartOptions {
         let watches_max = limit::value(Limit::Watches, self.watches_max);
         let shared = Shared {
             machine: self.machine,
+            links,
             listens_until: founder_delay.map(|delay| Instant::now() + delay),
             status,
             report,

@@ -20,7 +20,7 @@ use crate::cluster::join_protocol::{
 };
 use crate::cluster::member_info::MemberInfo;
 use crate::cluster::members::Members;
-use crate::cluster::topology::{FileError, Island, Member, Topology};
+use crate::cluster::topology::{FileError, Member, Topology};
 use crate::compat::join_requests::{AT_WITNESS, RefusalCause, fallbacks, is_too_old};
 use crate::config::Config;
 use crate::config::environment::Environment;
@@ -581,23 +581,17 @@ pub fn check_admitted_entry(requested: &Member, topology: &Topology) -> Result<(
     Err(FileError::new(setting, problem, hint))
 }
 
-/// Builds the cluster's topology from the admission response that the member at `address` sent. The
-/// response lists only members and links, so the islands (networks) are collected from the names in
-/// both lists.
+/// Builds the cluster's topology from the admission response that the member at `address` sent.
 fn topology_from_admission(admission: Admission, address: &str) -> Result<Topology, JoinError> {
-    let mut topology = Topology { links: admission.links, ..Topology::default() };
+    let mut members = Vec::new();
     for (node, info) in admission.members {
         let info = MemberInfo::decode(&info).map_err(|error| JoinError::Refused {
             why: format!("{address} sent invalid member information: {error}"),
         })?;
-        topology.members.push(info.into_topology_member(node));
+        members.push(info.into_topology_member(node));
     }
 
-    let member_islands = topology.members.iter().map(|member| &member.island);
-    let link_islands = topology.links.iter().flat_map(|link| [&link.from, &link.to]);
-    let names: BTreeSet<_> = member_islands.chain(link_islands).cloned().collect();
-    topology.islands = names.into_iter().map(|name| Island { name }).collect();
-    Ok(topology)
+    Ok(Topology::from_parts(members, admission.links))
 }
 
 impl JoinTicket {

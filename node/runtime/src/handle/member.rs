@@ -12,6 +12,7 @@ use crate::cluster::placement::Placement;
 use crate::cluster::problem::StateProblem;
 use crate::cluster::report::SharedReport;
 use crate::cluster::status::Status;
+use crate::cluster::topology::Link;
 use crate::cluster::witness::WitnessStatus;
 use crate::config::environment::{Clock, Entropy};
 use crate::config::metrics::{Metrics, MetricsRecorder};
@@ -74,6 +75,8 @@ pub struct Shared {
     /// The time on `clock` until which proposals assume that no member is older than 0.1.4.
     pub(super) no_old_member_until_ms: Arc<AtomicU64>,
     pub(crate) metrics: Arc<MetricsRecorder>,
+    /// The dialing rules of this member's topology, which are not replicated.
+    pub links: Vec<Link>,
 }
 
 /// The data that [`Node::backup`] shares between all handles to a member.

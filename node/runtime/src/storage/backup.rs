@@ -20,6 +20,7 @@ mod machine_name;
 
 pub use file::BackupFile;
 
+use super::open::OpenError;
 use crate::cluster::identity::MachineName;
 use crate::cluster::origin::Fingerprint;
 use crate::state::replica::epoch_start::EpochStart;
@@ -323,6 +324,12 @@ impl BackupHeader {
     /// The ids of the cluster's members.
     pub fn members(&self) -> impl Iterator<Item = u64> + '_ {
         self.meta.configuration.members().map(|(member, _)| member.id.node.0)
+    }
+
+    /// Returns the members as entries of a topology.
+    #[doc(hidden)]
+    pub fn topology_members(&self) -> Result<Vec<crate::cluster::topology::Member>, OpenError> {
+        super::links::topology_members(&self.meta.configuration)
     }
 
     /// The length of the file, in bytes.

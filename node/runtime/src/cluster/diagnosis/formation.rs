@@ -42,7 +42,7 @@ impl Cluster<'_> {
         } else {
             let waiting = name_members(&waiting);
             format!(
-                "if the cluster exists, list its members in the topology file, and add or replace \
+                "if the cluster exists, run `holm topology --update FILE`, and add or replace \
                  {waiting} through one of them; if no member has data, see \
                  `holm restore --help`, or restart {waiting} with --bootstrap-if-empty to form an \
                  empty cluster"

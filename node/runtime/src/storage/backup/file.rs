@@ -31,10 +31,19 @@ impl BackupFile {
     /// # Errors
     /// `InvalidData` with a [`BackupError`](super::BackupError) inside, or any I/O error.
     pub fn open(path: impl AsRef<Path>) -> io::Result<Self> {
+        Self::read(File::open(path)?, None)
+    }
+
+    /// Like [`open`](Self::open). A pipe can't be read again, so its restore needs a `copy`.
+    #[doc(hidden)]
+    pub fn read(mut file: File, mut copy: Option<File>) -> io::Result<Self> {
         let invalid = |error| io::Error::new(ErrorKind::InvalidData, error);
-        let mut file = File::open(path)?;
         let mut verifier = BackupVerifier::new();
-        let checksum = read_all(&mut file, |_, chunk| verifier.update(chunk).map_err(invalid))?;
+        let checksum = read_all(&mut file, |_, chunk| {
+            verifier.update(chunk).map_err(invalid)?;
+            copy.as_mut().map_or(Ok(()), |copy| copy.write_all(chunk))
+        })?;
+        let file = copy.unwrap_or(file);
 
         let data_offset = verifier.header_buffer.len().max(PREFIX_BYTES) as u64;
         let fingerprint = Fingerprint::of(&verifier.tail);

@@ -15,6 +15,7 @@ use holm_runtime::cluster::members::{
     Change, ChangeOptions, IncarnationNumber, Members, MembershipError, NewMember, Promotion,
     Refusal, StorageKind,
 };
+use holm_runtime::cluster::topology::Link;
 use holm_runtime::cluster::topology::Member;
 use holm_runtime::handle::read::{Consistency, ReadOptions};
 use holm_runtime::session::TicketError;
@@ -37,6 +38,16 @@ pub struct MemberList {
     /// The losses of a member or a site that the cluster would survive, or `None` while the
     /// responding member knows no leader.
     pub fault_tolerance: Option<FaultTolerance>,
+}
+
+/// The same response, with the fields that were added after the release of [`MemberList`].
+#[derive(Serialize, Deserialize)]
+pub struct MembersAndLinks {
+    /// The other fields.
+    #[serde(flatten)]
+    pub list: MemberList,
+    /// The dialing rules of the responding member, or `None` if it is older than 0.1.5.
+    pub links: Option<Vec<Link>>,
 }
 
 /// The JSON body of a membership change.
@@ -100,7 +111,11 @@ pub(crate) async fn list(
         app.node.members_with(options).await.map_err(|error| Problem::from_read_error(&error))?;
     let witness = app.node.witness();
     let fault_tolerance = app.node.fault_tolerance();
-    Ok(json_response(StatusCode::OK, &MemberList { members, witness, fault_tolerance }))
+    let list = MemberList { members, witness, fault_tolerance };
+    Ok(json_response(
+        StatusCode::OK,
+        &MembersAndLinks { list, links: Some(app.node.links.clone()) },
+    ))
 }
 
 /// Handles `POST /v1/members`: applies one membership change. With an idempotency key, a retry
