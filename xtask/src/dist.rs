@@ -1,7 +1,7 @@
-//! `cargo xtask dist`: builds the binaries of a release, with their checksums.
+//! `cargo xtask dist`: builds the binaries and Debian packages of a release, with their checksums.
 
 use super::cross::{self, Action};
-use super::{run, target};
+use super::{cargo, output, root, run, target};
 use clap::ValueEnum;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -30,6 +30,15 @@ impl Binary {
             Self::LinuxArm => "armv7-unknown-linux-musleabihf",
             Self::MacosArm64 => "aarch64-apple-darwin",
             Self::MacosAmd64 => "x86_64-apple-darwin",
+        }
+    }
+
+    const fn debian_architecture(self) -> Option<&'static str> {
+        match self {
+            Self::LinuxAmd64 => Some("amd64"),
+            Self::LinuxArm64 => Some("arm64"),
+            Self::LinuxArm => Some("armhf"),
+            Self::MacosArm64 | Self::MacosAmd64 => None,
         }
     }
 
@@ -63,7 +72,39 @@ pub(super) fn dist(binaries: &[Binary]) -> Result<(), String> {
         write_checksum(&directory, &name)?;
         println!("{}", directory.join(name).display());
     }
+
+    if output("dpkg-deb", &["--version"]).is_err() {
+        println!("NOT BUILT: the Debian packages, which need dpkg-deb");
+        return Ok(());
+    }
+    write_packages(binaries, &directory)
+}
+
+/// Writes a Debian package beside each static binary in `directory`.
+fn write_packages(binaries: &[Binary], directory: &Path) -> Result<(), String> {
+    let native = native_binary(binaries, directory)?;
+    for binary in binaries {
+        let Some(architecture) = binary.debian_architecture() else { continue };
+        let name = binary.file_name();
+        let package = format!("{name}.deb");
+
+        let mut build = Command::new(root().join("packaging/debian/build"));
+        build.args([&name, architecture, &package]).arg(&native).current_dir(directory);
+        run(build)?;
+        write_checksum(directory, &package)?;
+    }
     Ok(())
+}
+
+/// Returns a binary that runs on this machine, and builds one if the release has none.
+fn native_binary(binaries: &[Binary], directory: &Path) -> Result<PathBuf, String> {
+    let mut paths = binaries.iter().map(|binary| directory.join(binary.file_name()));
+    if let Some(path) = paths.find(|path| output(&path.to_string_lossy(), &["--version"]).is_ok()) {
+        return Ok(path);
+    }
+
+    run(cargo(&["build", "--locked", "--package", "holm", "--bin", "holm"]))?;
+    Ok(target().join("debug/holm"))
 }
 
 /// Writes `NAME.sha256`, which `sha256sum --check` reads.

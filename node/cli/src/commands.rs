@@ -135,11 +135,13 @@ fn run(command: Command) -> Result<ExitCode, Failure> {
         #[cfg(unix)]
         Command::Reload(args) => reload::run(&args),
         Command::Topology(args) => block_on(topology::run(&args)),
+        Command::ManPages { dir } => Ok(clap_mangen::generate_to(Cli::command(), dir)?),
         Command::Init(args) => init::run(&args),
         Command::Keygen(args) => keygen::run(&args),
         Command::Token { action } => token::run(&action),
         Command::Cert(action) => cert::run(&action),
         Command::Completions(args) => completions::run(&args),
+
         Command::Demo(DemoArgs { air_gap: true, .. }) => block_on(demo::air_gap::run()),
         Command::Demo(DemoArgs { witness: true, .. }) => block_on(demo::witness::run()),
         Command::Demo(DemoArgs { page: false, .. }) => block_on(demo::run()),
@@ -148,6 +150,7 @@ fn run(command: Command) -> Result<ExitCode, Failure> {
             block_on_layout(ThreadLayout::Shared, demo::page::run(open))
         }
         Command::Bench(args) => block_on(bench::run(&args)),
+
         Command::Counter { action, client_args } => {
             block_on(client::counter(&client_args, &action))
         }
@@ -365,6 +368,9 @@ enum Command {
     /// Print a shell completion script
     #[command(after_help = completions::EXAMPLES)]
     Completions(completions::CompletionsArgs),
+    /// Write the manual pages into a directory, for a package
+    #[command(hide = true)]
+    ManPages { dir: std::path::PathBuf },
 }
 
 #[derive(Subcommand)]
