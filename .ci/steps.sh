@@ -11,6 +11,9 @@ PATH=$PATH:/usr/sbin:$PWD/target/tools/bin
 # Optimizing them would take longer than it saves.
 examples=(--locked --manifest-path examples/Cargo.toml --config 'profile.dev.package."*".opt-level=0')
 
+as_root=()
+[ "$(id -u)" = 0 ] || as_root=(sudo)
+
 # Installs the Debian packages whose programs are missing.
 install-packages() {
     local package missing=()
@@ -19,8 +22,6 @@ install-packages() {
     done
     [ ${#missing[@]} != 0 ] || return 0
 
-    local as_root=()
-    [ "$(id -u)" = 0 ] || as_root=(sudo)
     "${as_root[@]}" apt-get update -q >/dev/null
     "${as_root[@]}" apt-get install -yq --no-install-recommends "${missing[@]}" >/dev/null
 }
