@@ -5,6 +5,9 @@ on:
     tags: ["v*"]
 permissions:
   contents: read
+# A newer clippy has new warnings, which the checks deny.
+env:
+  RUSTUP_TOOLCHAIN: "1.95"
 
 jobs:
   checks:
@@ -13,6 +16,7 @@ jobs:
       - uses: actions/checkout@v4
         with:
           fetch-depth: 0
+      - run: rustup toolchain install ${{ env.RUSTUP_TOOLCHAIN }} --profile default
       - run: sudo sysctl kernel.apparmor_restrict_unprivileged_userns=0
       - run: .ci/run
       - run: .ci/full
@@ -30,6 +34,7 @@ jobs:
     runs-on: ${{ matrix.os }}
     steps:
       - uses: actions/checkout@v4
+      - run: rustup toolchain install ${{ env.RUSTUP_TOOLCHAIN }} --profile default
       - run: cargo xtask dist ${{ matrix.binaries }}
       - run: target/dist/holm-${{ matrix.native }} demo
       - uses: actions/upload-artifact@v4

@@ -3,6 +3,9 @@ name: test
 on: [push, pull_request]
 permissions:
   contents: read
+# A newer clippy has new warnings, which the checks deny.
+env:
+  RUSTUP_TOOLCHAIN: "1.95"
 
 jobs:
   checks:
@@ -10,6 +13,7 @@ jobs:
     timeout-minutes: 90
     steps:
       - uses: actions/checkout@v4
+      - run: rustup toolchain install ${{ env.RUSTUP_TOOLCHAIN }} --profile default
       - run: .ci/run
 
   test:
@@ -20,6 +24,7 @@ jobs:
     runs-on: ${{ matrix.os }}
     steps:
       - uses: actions/checkout@v4
+      - run: rustup toolchain install ${{ env.RUSTUP_TOOLCHAIN }} --profile default
       - run: cargo test --locked --no-fail-fast
 
   # Git's default on Windows is a clone without symbolic links, in which the demo must still build.
@@ -27,4 +32,5 @@ jobs:
     runs-on: windows-latest
     steps:
       - uses: actions/checkout@v4
+      - run: rustup toolchain install ${{ env.RUSTUP_TOOLCHAIN }} --profile default
       - run: cargo run --locked -- demo

@@ -6,6 +6,9 @@ on:
   workflow_dispatch:
 permissions:
   contents: read
+# A newer clippy has new warnings, which the checks deny.
+env:
+  RUSTUP_TOOLCHAIN: "1.95"
 
 jobs:
   full:
@@ -15,6 +18,7 @@ jobs:
       - uses: actions/checkout@v4
         with:
           fetch-depth: 0
+      - run: rustup toolchain install ${{ env.RUSTUP_TOOLCHAIN }} --profile default
       # Ubuntu denies user namespaces by default, and some tests need them.
       - run: sudo sysctl kernel.apparmor_restrict_unprivileged_userns=0
       - run: .ci/full
@@ -27,6 +31,7 @@ jobs:
     runs-on: ${{ matrix.os }}
     steps:
       - uses: actions/checkout@v4
+      - run: rustup toolchain install ${{ env.RUSTUP_TOOLCHAIN }} --profile default
       # Exit code 3 means that the machine lacks what some tests need.
       - run: cargo xtask ignored || [ $? = 3 ]
 
@@ -37,12 +42,14 @@ jobs:
       - uses: actions/checkout@v4
         with:
           fetch-depth: 0
+      - run: rustup toolchain install ${{ env.RUSTUP_TOOLCHAIN }} --profile default
       - run: cargo xtask upgrades --seeds 0..20
 
   platforms:
     runs-on: ubuntu-latest
     steps:
       - uses: actions/checkout@v4
+      - run: rustup toolchain install ${{ env.RUSTUP_TOOLCHAIN }} --profile default
       - run: sudo sysctl kernel.apparmor_restrict_unprivileged_userns=0
       - run: sudo apt-get update && sudo apt-get install --yes --no-install-recommends qemu-user wine wine64
       - run: cargo xtask platforms
