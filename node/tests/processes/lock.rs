@@ -72,6 +72,30 @@ fn lock_watchdog_ends_command_of_killed_or_stopped_holder() {
 }
 
 #[test]
+fn lock_goes_to_waiters_in_order_across_members() {
+    let cluster = TestCluster::start(3, "");
+    cluster.json(1, &request("PUT /v1/claims/a?time_ms=3600000"));
+    let start = |id| {
+        let mut command = cluster.holm(id, "lock a -- sh -c");
+        let waiter = command.arg(format!("echo {id} >> order")).stderr(Stdio::null()).background();
+        let places = || cluster.holm(id, "locks a/.holm-waiter/").ok().matches("waiter").count();
+        poll(places, |count| *count as u64 == id);
+        waiter
+    };
+    let waiters = [1, 2, 3].map(start);
+    assert!(!cluster.holm(1, "locks").ok().contains("waiter"));
+
+    cluster.json(1, &request("DELETE /v1/claims/a"));
+    lock(&cluster, "a", "echo late >> order").ok();
+    assert_eq!(waiters.map(|mut waiter| waiter.wait_for_exit()), [Some(0); 3]);
+    assert_eq!(cluster.read("order"), "1\n2\n3\nlate\n");
+
+    // The place of a killed waiter does not keep a free lock from anyone.
+    cluster.json(1, &request("PUT /v1/claims/a%2F.holm-waiter%2Fdead?time_ms=3600000"));
+    lock(&cluster, "a --wait 0", "true").ok();
+}
+
+#[test]
 fn lock_waiter_outlasts_outage_and_respects_nohup() {
     let mut cluster = TestCluster::start(1, "");
     cluster.json(1, &request("PUT /v1/claims/a?time_ms=3600000"));

@@ -8,7 +8,7 @@ use crate::support::{
 };
 use holm::server::client::{Access, Client, Endpoint};
 use holm_server::tls::{FileLabels, client_config};
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::{Pid, Signal, getuid, kill_process};
 use serde_json::Value;
 use std::fs::{self, File};
 use std::process::{Command, Stdio};
@@ -58,7 +58,10 @@ impl Deployment {
     fn localize(&self, id: u64, text: &str) -> String {
         let (http, files) = (self.cluster.endpoint(id).to_string(), format!("node{id}"));
         let replacements = [
-            ("%i", &*files),
+            ("/run/holm/%i/", &*format!("{files}/")),
+            ("/dev/shm/", &format!("{files}/")),
+            ("*:", "0.0.0.0:"),
+            ("%i", &files),
             ("%S", "/var/lib"),
             ("$(POD)", &files),
             ("/etc/holm/node/", &format!("{files}/")),
@@ -150,7 +153,7 @@ fn commands_in_unit_environment_share_data_dir() {
     fs::rename(unit.cluster.path("node1/member.key"), unit.cluster.path("moved.key")).unwrap();
     let shipped = unit.variables.clone();
     unit.variables += " HOLM_KEY=moved.key HOLM_CONFIG=node1/holm.toml";
-    unit.holm(1, "restore saved --config a --config b").fails(2, "HOLM_DATA_DIR");
+    unit.holm(1, "restore saved --config a --config b --data-dir c").fails(2, "HOLM_DATA_DIR");
     for line in ["serve --check", "restore saved", "serve --check --bootstrap-if-empty"] {
         assert_contains(&unit.holm(1, line).ok(), "volume1/holm/node1");
     }
@@ -161,12 +164,88 @@ fn commands_in_unit_environment_share_data_dir() {
 
     let ticket = unit.cluster.holm(1, "members invite --learner").ok();
     let (flags, sponsor) = (unit.cluster.register(2), unit.cluster.peer_address(1));
-    unit.variables = shipped.replace("%i", "node2");
+    unit.variables = shipped.replace("/run/holm/", "").replace("%i", "node2");
     unit.holm(1, &format!("join --ticket {ticket} --member {sponsor} {flags}")).ok();
     let _second =
         unit.holm(1, &unit.serve.replace("%i", "node2")).stderr(Stdio::null()).background();
     assert_eq!(unit.cluster.hits(2), 5);
     unit.cluster.wait_for_log(1, "the topology file lacks member 2");
+}
+
+#[test]
+fn installed_member_keeps_data_and_agrees_with_commands() {
+    let unit = Deployment::unit();
+    let mut member = unit.start(1);
+    unit.cluster.add(1, 5);
+    unit.cluster.holm(1, "backup saved").ok();
+    terminate(&mut member);
+
+    // Before the installation, the file names another directory than the unit.
+    fs::create_dir_all(unit.cluster.path("root/var")).unwrap();
+    fs::rename(unit.cluster.path("volume1"), unit.cluster.path("root/var/lib")).unwrap();
+    unit.cluster.holm(1, "restore saved --stage --config node1/holm.toml").ok();
+    unit.holm(1, &format!("{} --check", unit.serve)).fails(2, "holds a staged backup");
+
+    let install = format!("install node1 --root root --user {}", getuid().as_raw());
+    unit.cluster.holm(1, &install).fails(1, "can't rename");
+    fs::remove_dir_all(unit.cluster.path("node1/data")).unwrap();
+    unit.cluster.holm(1, &install).ok();
+    unit.cluster.holm(1, &install).ok();
+
+    // The installed file needs no variable.
+    let mut serve = unit.cluster.holm(1, "serve --config root/etc/holm/node1/holm.toml");
+    let _member = serve.stderr(Stdio::null()).background();
+    assert_eq!(unit.cluster.hits(1), 5);
+
+    write_file(&unit.cluster.path("node1/member.key"), "another key", 0o600);
+    unit.cluster.holm(1, &install).fails(1, "member.key exists, and differs");
+}
+
+#[test]
+fn unit_reload_fails_if_running_member_rejects_valid_file() {
+    let unit = Deployment::unit();
+    let reload: String = values(UNIT, "ExecReload=/usr/local/bin/holm ").collect();
+    let open = unit.cluster.config(1);
+    let _member = unit.start(1);
+    unit.cluster.add(1, 1);
+
+    unit.cluster.configure(1, &format!("{open}{}", entry("admin", "admin", &new_token())));
+    unit.holm(1, &reload).ok();
+
+    unit.cluster.configure(1, &open);
+    unit.holm(1, &reload).fails(1, "were not reloaded");
+}
+
+#[test]
+fn grown_cluster_is_restored_only_with_current_topology() {
+    let mut cluster = TestCluster::start(1, "");
+    let ticket = cluster.holm(1, "members invite --learner").ok();
+    let flags = cluster.register(2);
+    let join = format!("join --ticket {ticket} --member {} {flags}", cluster.peer_address(1));
+    cluster.holm(1, &join).ok();
+
+    // This is the state after an interruption, with a wrong secret.
+    fs::remove_file(cluster.path("node2/holm.toml")).unwrap();
+    write_file(&cluster.path("node2/secrets"), "wrong", 0o600);
+    cluster.holm(1, &format!("{join} --no-relay")).fails(1, "was already admitted");
+
+    let current = cluster.holm(1, "topology").ok();
+    assert_eq!(current.trim(), cluster.read("node2/topology.toml").trim());
+    cluster.holm(1, "backup saved").ok();
+
+    let stage = |flags| {
+        let script =
+            format!("cat saved | \"$0\" restore - --stage --config node1/holm.toml {flags}");
+        let mut shell = Command::new("sh");
+        shell.args(["-c", &script, PROGRAM]).current_dir(cluster.directory());
+        shell
+    };
+    stage("--data-dir all").fails(1, "lacks members of the backup: 2");
+    stage("--data-dir fewer --allow-fewer-members").ok();
+
+    cluster.holm(1, "topology --backup saved --update topology.toml").ok();
+    assert_eq!(cluster.read("topology.toml").trim(), current.trim());
+    stage("--data-dir all").ok();
 }
 
 #[cfg(target_os = "linux")]
