@@ -163,7 +163,7 @@ const TICKET: &str = "a/4/60rk-4csm-6mv3-ee1s-c5h6-6s35-cst9";
 /// At least one failing invocation of each command, with its exit code. `DIR` is a directory that
 /// contains `sound.toml` and a file named `there`, and `PORT` is in use. Commands that contact a
 /// member find none.
-const FAILURES: [(&str, i32); 74] = [
+const FAILURES: [(&str, i32); 77] = [
     ("backup DIR/new", 1),
     ("backup DIR/there", 1),
     ("bench --clients 0", 2),
@@ -198,6 +198,7 @@ const FAILURES: [(&str, i32); 74] = [
     ("inspect backup DIR/nothing", 1),
     ("inspect bundle DIR", 1),
     ("inspect wal DIR/nothing", 1),
+    ("install DIR/nothing", 1),
     ("join --ticket a/4/60rk --member 127.0.0.1 --insecure --dir DIR/new", 2),
     ("join --ticket TICKET --member 127.0.0.1:1 --insecure --dir DIR/new --timeout 50ms", 1),
     ("join --ticket TICKET --member 127.0.0.1:1 --secret-file DIR/nothing --dir DIR/new", 1),
@@ -230,6 +231,7 @@ const FAILURES: [(&str, i32); 74] = [
     ("members replace 1 --address 10.0.0.1", 1),
     ("members update 1", 1),
     ("recover --config DIR/sound.toml --members 1 --wait 1ms", 1),
+    ("reload --socket nothing", 1),
     ("rendezvous where k", 1),
     ("restore DIR/there --config DIR/sound.toml", 1),
     ("restore DIR/there --config DIR/nothing.toml", 2),
@@ -237,6 +239,7 @@ const FAILURES: [(&str, i32); 74] = [
     ("snapshot --timeout 50ms", 1),
     ("status --cluster", 1),
     ("token new --name a --role read --out DIR/there", 1),
+    ("topology", 1),
     ("transfer", 1),
     ("verify --timeout 50ms", 1),
 ];

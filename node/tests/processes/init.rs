@@ -142,7 +142,7 @@ fn init_creates_sites_and_witness() {
     assert!(out.contains("Member 5 is the witness") && !out.contains("warning"), "{out}");
     let witness = load(&root.path().join("new"), 5);
     assert_eq!(witness.topology.witness().map(|member| member.id), Some(5));
-    assert_eq!((witness.listen.as_deref(), &*witness.http), (Some("w:7600"), "127.0.0.1:7680"));
+    assert_eq!((witness.listen.as_deref(), &*witness.http), (Some("*:7600"), "127.0.0.1:7680"));
     let may_dial = [(1, 2), (1, 5), (1, 3), (5, 1)].map(|(a, b)| witness.topology.may_dial(a, b));
     assert_eq!(may_dial, [true, true, false, false]);
     let own_files = files(&root.path().join("new/node5")).into_iter().map(|(path, _)| path);

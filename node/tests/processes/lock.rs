@@ -76,8 +76,9 @@ fn lock_goes_to_waiters_in_order_across_members() {
     let cluster = TestCluster::start(3, "");
     cluster.json(1, &request("PUT /v1/claims/a?time_ms=3600000"));
     let start = |id| {
-        let mut command = cluster.holm(id, "lock a -- sh -c");
-        let waiter = command.arg(format!("echo {id} >> order")).stderr(Stdio::null()).background();
+        let mut command = cluster.holm(id, "lock a");
+        command.args(["--", "sh", "-c", &format!("echo {id} >> order")]);
+        let waiter = command.stderr(Stdio::null()).background();
         let places = || cluster.holm(id, "locks a/.holm-waiter/").ok().matches("waiter").count();
         poll(places, |count| *count as u64 == id);
         waiter

@@ -365,7 +365,8 @@ impl Core {
 
     /// Votes for `candidate`, resets the election timer, and responds once the vote is durable.
     fn grant_vote(&mut self, candidate: MemberId) {
-        // The candidate may lack the entries after `last_kept`, so no earlier leader may commit them.
+        // The candidate may lack the entries after `last_kept`, so no earlier leader may commit
+        // them.
         self.writes.cancel_held_acknowledgements();
 
         if self.vote.is_none() {

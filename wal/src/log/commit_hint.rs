@@ -103,8 +103,8 @@ impl CommitHint {
         Box::new(move || disk.open(FILE_NAME)?.sync())
     }
 
-    /// Like [`job`](Self::job), but the job also syncs the record, and reports any error. It may run
-    /// beside other jobs, and does not hold them up.
+    /// Like [`job`](Self::job), but the job also syncs the record, and reports any error. It may
+    /// run beside other jobs, and does not hold them up.
     #[must_use]
     pub fn durable_job(&self, last: EntryId) -> Job {
         let file = Arc::clone(&self.shared);

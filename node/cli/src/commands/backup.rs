@@ -333,7 +333,8 @@ fn check_topology(
     const HINT: &str = "run `holm topology --backup FILE --update TOPOLOGY` on each machine";
 
     // A repeated command changes nothing once the cluster has formed.
-    if matches!(&config.storage, Storage::Disk(path) if Contents::of(path, config) == Contents::Data)
+    if let Storage::Disk(path) = &config.storage
+        && Contents::of(path, config) == Contents::Data
     {
         return Ok(());
     }

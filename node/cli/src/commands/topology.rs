@@ -65,8 +65,8 @@ async fn fetch(args: &TopologyArgs) -> Result<(Vec<Member>, Option<Vec<Link>>), 
     Ok((list.members.members.into_iter().map(entry).collect(), links))
 }
 
-/// Returns whether `members` are of the cluster that `topology` describes. Names don't tell, because
-/// they repeat.
+/// Returns whether `members` are of the cluster that `topology` describes. Names don't tell,
+/// because they repeat.
 pub(super) fn is_same_cluster(members: &[Member], topology: &Topology) -> bool {
     members.iter().any(|member| {
         topology.member(member.id).is_some_and(|entry| {

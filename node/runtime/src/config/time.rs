@@ -16,5 +16,6 @@ pub(crate) fn saturating_add(time: Instant, duration: Duration) -> Instant {
     time + duration.min(WAIT_MAX)
 }
 
-/// The start of 2027, when the previous release appeared. A wall clock with an earlier time is wrong.
+/// The start of 2027, when the previous release appeared. A wall clock with an earlier time is
+/// wrong.
 pub const PLAUSIBLE_FROM: Duration = Duration::from_secs(1_798_761_600);

@@ -122,7 +122,8 @@ impl<S: StateMachine> Node<S> {
 
     /// Reads the state as applied on this member, without contacting other members. The state may
     /// be arbitrarily stale, and after a power cut
-    /// [older than before](Self::may_be_behind_previous_run). The result includes the applied index.
+    /// [older than before](Self::may_be_behind_previous_run). The result includes the applied
+    /// index.
     ///
     /// # Errors
     /// As for [`read_with`](Self::read_with).

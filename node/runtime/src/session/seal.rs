@@ -92,7 +92,7 @@ impl SessionShared {
 
     /// Returns the metadata for a token that is issued now.
     pub fn new_metadata(&self, subject: Option<SubjectStamp>) -> TokenMetadata {
-        // An isolated member can't know whether log time has gone on. It dates the token early, and
+        // An isolated member can't know whether log time has passed. It dates the token early, and
         // adds the rest of its own measurement to the lifetime.
         let issued = self.system.capped_now().0;
         let isolation_s = self.system.now().0.saturating_sub(issued) / MILLIS_PER_SECOND;
@@ -160,8 +160,8 @@ impl Sealer {
 impl<S: StateMachine> Node<S> {
     /// Sets up user sessions with the given options.
     ///
-    /// The call needs no quorum. The cluster rotates its session keys according to the options of the
-    /// latest call, which take effect as soon as there is a leader.
+    /// The call needs no quorum. The cluster rotates its session keys according to the options of
+    /// the latest call, which take effect as soon as there is a leader.
     ///
     /// A member that has a key on its disk opens and seals tokens at once. Otherwise, as in a new
     /// cluster, the method waits for a key for up to the
@@ -169,7 +169,8 @@ impl<S: StateMachine> Node<S> {
     /// fails with [`SealError::NoKey`] until the member has a key and the secret to decrypt it.
     ///
     /// # Errors
-    /// If an option is invalid, [`SessionError::NoSecret`], [`Error::Witness`] or [`Error::Stopped`].
+    /// If an option is invalid, [`SessionError::NoSecret`], [`Error::Witness`] or
+    /// [`Error::Stopped`].
     pub async fn sessions(&self, options: SessionOptions) -> Result<Sessions<S>, SessionError> {
         options.check()?;
         if self.handle.system.secrets().is_none() {

@@ -113,8 +113,7 @@ mod tests {
 
     /// Returns whether a server's and a client's certificate are accepted in `year`.
     fn accepts(ca: &str, year: u64) -> [bool; 2] {
-        let path =
-            |name| Path::new(env!("CARGO_MANIFEST_DIR")).join("../tests/certificates").join(name);
+        let path = |name| Path::new(env!("CARGO_MANIFEST_DIR")).join("certificates").join(name);
         let read = |name| read_certificates("", &path(name)).unwrap().remove(0);
         let roots = Arc::new(read_roots("", &path(ca)).unwrap().config);
         let now = UnixTime::since_unix_epoch(Duration::from_hours((year - 1970) * 365 * 24));

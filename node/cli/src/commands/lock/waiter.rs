@@ -178,7 +178,8 @@ impl<'a> Waiter<'a> {
         is_limited || self.read_token().await.is_ok()
     }
 
-    /// Polls until the holder with `token` is gone, or a failed write shows that reads may be stale.
+    /// Polls until the holder with `token` is gone, or a failed write shows that reads may be
+    /// stale.
     async fn wait_for_release(&mut self, token: u64) {
         let since = now();
         while self.has_time() && interrupt::received().is_none() && self.queue.keep_place().await {

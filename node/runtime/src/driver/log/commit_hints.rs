@@ -67,7 +67,8 @@ impl CommitHintWriter {
         self.hinted_index < committed
     }
 
-    /// Returns the time until `committed` is to be synced, unless it is synced or a sync is running.
+    /// Returns the time until `committed` is to be synced, unless it is synced or a sync is
+    /// running.
     pub(super) fn ms_until_sync(&self, cx: &Context, committed: Index) -> Option<u64> {
         bug!(CommitHintNotSynced => return None);
 
@@ -93,7 +94,8 @@ impl CommitHintWriter {
         }
     }
 
-    /// Handles the end of that job. A full disk causes a retry, and any other error stops the member.
+    /// Handles the end of that job. A full disk causes a retry, and any other error stops the
+    /// member.
     pub(super) fn on_synced(&mut self, result: io::Result<()>) -> Result<(), Stop> {
         let index = self.syncing_index.take().expect("a sync was started");
         match result {

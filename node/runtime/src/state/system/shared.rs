@@ -347,8 +347,8 @@ impl SharedState {
         LogTime(current.position.time.0.saturating_add(elapsed_ms))
     }
 
-    /// Returns for how long this member has had no entry, if session tokens depend on that time and a
-    /// leader would have sent one by now.
+    /// Returns for how long this member has had no entry, if session tokens depend on that time and
+    /// a leader would have sent one by now.
     pub(crate) fn isolation(&self) -> Option<Isolation> {
         let current = self.read();
         current.state.keys.policy()?;

@@ -84,7 +84,8 @@ async fn claim_responses_include_token_and_holder() {
     let body = response.json();
     let [token, left_ms] =
         ["token", "left_ms"].map(|field| body[field].as_u64().expect("a number"));
-    let expected = json!({ "key": "k", "member": 1, "token": token, "left_ms": left_ms });
+    let expected =
+        json!({ "key": "k", "member": 1, "token": token, "left_ms": left_ms, "renewed": false });
     assert_eq!((response.status, &body), (200, &expected));
     assert!((1..60_000).contains(&left_ms), "{left_ms}");
     let others = node.claim("taken", Duration::from_secs(60)).await.expect("it is free");
