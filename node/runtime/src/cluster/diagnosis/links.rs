@@ -31,11 +31,27 @@ impl<'a> Cluster<'a> {
                     id,
                     ProblemCode::NoRoute,
                     format!("member {id} has no route to {}", name_members(&peers)),
-                    "check the network and the firewall; --verbose shows each link's last error",
+                    self.missing_route_hint(id, &peers),
                 ));
             }
         }
         problems
+    }
+
+    /// A member with empty storage accepts only the members of its topology file.
+    fn missing_route_hint(&self, id: u64, peers: &[u64]) -> String {
+        let lacks = |member: u64, other: u64| {
+            self.statuses.get(&member).is_some_and(|own| !own.formed && peer(own, other).is_none())
+        };
+        let mut pairs = peers.iter().flat_map(|&other| [(id, other), (other, id)]);
+        match pairs.find(|&(member, other)| lacks(member, other)) {
+            Some((member, _)) => {
+                format!("run `holm topology --update FILE` for member {member}, and restart it")
+            }
+            None => {
+                "check the network and the firewall; --verbose shows each link's last error".into()
+            }
+        }
     }
 
     /// Reports relayed routes within an island, whose members should all be linked directly.
