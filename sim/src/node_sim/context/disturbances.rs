@@ -228,9 +228,13 @@ impl Disturbances {
     /// Returns whether a machine's process has ended so recently that a workload may still use its
     /// handle.
     pub(crate) fn has_stopped(&self, machine: u64) -> bool {
+        // A workload keeps a handle no shorter because a plan allows little time for the recovery.
+        const HANDLE_LIFETIME_MIN: Duration = Duration::from_secs(20);
+
         let record = self.lock();
+        let lifetime = record.recovery_timeout.max(HANDLE_LIFETIME_MIN);
         let stopped_at = record.machines.get(&machine).and_then(|machine| machine.stopped_at);
-        stopped_at.is_some_and(|stopped_at| run_time() <= stopped_at + record.recovery_timeout)
+        stopped_at.is_some_and(|stopped_at| run_time() <= stopped_at + lifetime)
     }
 
     /// Requires a running process to end, because it has responded with `Stopped`.
