@@ -81,8 +81,7 @@ impl JoinOptions {
         Self { island: island.into(), ..self }
     }
 
-    /// Copies the cluster's secrets from this file. If it does not exist, the directory must have
-    /// the file `secrets`.
+    /// Copies the cluster's secrets from this file, unless the directory has the file `secrets`.
     pub fn with_secret_file(self, path: impl Into<PathBuf>) -> Self {
         Self { secret_file: Some(path.into()), ..self }
     }
@@ -245,8 +244,7 @@ fn initial_config(
     options: &JoinOptions,
 ) -> Result<Config, FileError> {
     let copy = directory.join(SECRETS);
-    let secret_file = options.secret_file.clone().filter(|path| path.exists() || !copy.exists());
-    let secret_file = secret_file.unwrap_or(copy);
+    let secret_file = options.secret_file.clone().filter(|_| !copy.exists()).unwrap_or(copy);
     let hint = "copy the file `secrets` of an existing member there";
     let read_secrets = || read_private_file(SECRETS, &secret_file, hint);
     let security = setup::create_credentials(directory, ticket.node, read_secrets)?;
