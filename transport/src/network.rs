@@ -44,6 +44,12 @@ pub trait Network: fmt::Debug + Send + Sync {
     /// not resolve yet, in which case the caller may retry.
     fn listen(&self, address: &str) -> BoxFuture<'_, Listener>;
 
+    /// Returns whether `listen` understands the host `*`. Otherwise it gets the member's own name.
+    #[doc(hidden)]
+    fn accepts_wildcard_host(&self) -> bool {
+        false
+    }
+
     /// Receives the addresses of the members on this member's island, before any of them is dialled
     /// and whenever they may have changed. A [`Proxy`](crate::Proxy) is bypassed for these
     /// addresses. The default implementation ignores them.
@@ -201,6 +207,10 @@ fn limit_unsent_bytes(_stream: &TcpStream) -> io::Result<()> {
 }
 
 impl Network for Tcp {
+    fn accepts_wildcard_host(&self) -> bool {
+        true
+    }
+
     fn dial(&self, address: &str) -> BoxFuture<'_, Stream> {
         self.dial_again(address, 0)
     }

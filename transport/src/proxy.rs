@@ -292,6 +292,10 @@ impl ProxiedNetwork {
 }
 
 impl Network for ProxiedNetwork {
+    fn accepts_wildcard_host(&self) -> bool {
+        self.inner.accepts_wildcard_host()
+    }
+
     fn dial(&self, address: &str) -> BoxFuture<'_, Stream> {
         self.dial_again(address, 0)
     }

@@ -11,6 +11,7 @@ use holm_raft_core as raft;
 use holm_raft_core::limit::{self, Limit};
 use holm_raft_core::{Configuration, MemberId, NodeId};
 use holm_transport as transport;
+use holm_transport::listen;
 use holm_transport::{
     Accept, BoxFuture, Dial, Epoch, Inbound, Listener, Network, Peer, Relaying, Stream, Transport,
 };
@@ -201,6 +202,13 @@ async fn bind_listener(
         }
         Some(Listen::Address(address)) => address,
     };
+
+    // The generated files have `*` in place of a host name, which a custom network can't bind.
+    let advertised = config.topology.member(config.node).and_then(|member| member.address.clone());
+    let needs_name = |advertised: &String| {
+        !env.network.accepts_wildcard_host() && listen::address_for(advertised) == address
+    };
+    let address = advertised.filter(needs_name).unwrap_or(address);
 
     match env.network.listen(&address).await {
         Ok(listener) => Ok(Some(listener)),

@@ -7,7 +7,6 @@ use holm_runtime::storage::open::OpenError;
 use holm_runtime::{Node, NodeBuilder, StateMachine};
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::net::TcpListener;
 use tokio::sync::watch;
 
 impl Admin {
@@ -26,7 +25,7 @@ impl Admin {
         state: S,
     ) -> Result<Node<S>, OpenError> {
         let bind_error = |source| OpenError::Listen { address: self.http.clone(), source };
-        let listener = TcpListener::bind(&self.http).await.map_err(bind_error)?;
+        let listener = holm_transport::listen::bind(&self.http).await.map_err(bind_error)?;
         let status = builder.announce_start();
         let routes = Routes::Startup(StartupRoutes { gate: Arc::clone(&self.gate), status });
 
