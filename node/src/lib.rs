@@ -248,6 +248,8 @@ pub mod health {
     #[doc(inline)]
     pub use holm_runtime::cluster::certificate::CertificateStatus;
     #[doc(inline)]
+    pub use holm_runtime::cluster::delivery::DeliveryReport;
+    #[doc(inline)]
     pub use holm_runtime::cluster::description::ClusterDescription;
     #[doc(inline)]
     pub use holm_runtime::cluster::diagnosis::{

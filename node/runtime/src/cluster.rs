@@ -5,6 +5,7 @@ pub mod access;
 pub(crate) mod capabilities;
 pub mod certificate;
 pub(crate) mod control;
+pub mod delivery;
 pub mod description;
 pub mod diagnosis;
 pub mod disk_space;

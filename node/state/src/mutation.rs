@@ -145,6 +145,8 @@ holm_raft_core::mutations! {
     OutboxFullTooLate,
     /// A delivery handler is not told of dropped events.
     DeliveryHidesGap,
+    /// A failed batch of events is not followed by a smaller one.
+    DeliveryRepeatsWholeBatch,
     /// Events are acknowledged before the handler has received them.
     DeliveryAcknowledgesFirst,
     /// A batch of events is not repeated after its handler has failed.

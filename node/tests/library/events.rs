@@ -1,6 +1,7 @@
 //! Tests of `Node::subscribe` and `Node::deliver`. The node simulator covers crashes and restores.
 
 use holm::events::GapCause;
+use holm::health::ProblemCode;
 use holm::{Node, Outbox, StateMachine, Stop};
 use holm_runtime::testing::{Cluster, wait_until};
 use serde::{Deserialize, Serialize};
@@ -126,7 +127,7 @@ async fn delivery_retries_and_then_writes_nothing() {
 
     node.shutdown().await;
     assert!(matches!(delivery.await, Ok(Stop::Shutdown)));
-    assert_eq!(Vec::from_iter(std::iter::from_fn(|| calls.try_recv().ok())), ["ab"; 3]);
+    assert_eq!(Vec::from_iter(std::iter::from_fn(|| calls.try_recv().ok())), ["a", "a", "a", "b"]);
 }
 
 #[tokio::test(start_paused = true)]
@@ -167,4 +168,46 @@ async fn delivery_works_when_subscribers_hold_all_watches() {
     publish(node, "a").await;
     wait_for_delivery(node).await;
     assert_eq!(events.next().await.unwrap().unwrap().value, 'a');
+}
+
+#[tokio::test(start_paused = true)]
+async fn batches_adapt_to_limited_receiver() {
+    let cluster = Cluster::<Feed>::start(1).await;
+    publish(&cluster[1], "abcdefg").await;
+
+    let (sender, mut sizes) = mpsc::unbounded_channel();
+    tokio::spawn(cluster[1].deliver(
+        |feed| &feed.0,
+        Command::Delivered,
+        move |batch| {
+            sender.send(batch.events.len()).unwrap();
+            std::future::ready(if batch.events.len() < 4 { Ok(()) } else { Err("too many".into()) })
+        },
+    ));
+    wait_for_delivery(&cluster[1]).await;
+
+    assert_eq!(Vec::from_iter(std::iter::from_fn(|| sizes.try_recv().ok())), [1, 2, 4, 2, 2]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn persistent_failure_is_problem_until_events_are_acknowledged() {
+    let cluster = Cluster::<Feed>::start(2).await;
+    let [leader, follower] = cluster.leader_and_followers().await;
+    let problem = async || {
+        let problems = cluster[follower].diagnose().await.problems;
+        problems.into_iter().find(|problem| problem.code == ProblemCode::DeliveryStalled)
+    };
+
+    let refuse = |_| async { Err("refused".into()) };
+    tokio::spawn(cluster[leader].deliver(|feed| &feed.0, Command::Delivered, refuse));
+    publish(&cluster[leader], "abc").await;
+    sleep(LONG).await;
+    assert_eq!(problem().await, None);
+
+    sleep(4 * LONG).await;
+    assert!(problem().await.unwrap().description.ends_with("(3 pending): refused"));
+    assert_eq!(cluster.leader().await, leader);
+
+    cluster[follower].propose(Command::Delivered(3)).await.unwrap();
+    wait_until(async || problem().await.is_none()).await;
 }

@@ -9,6 +9,7 @@ mod access;
 pub(crate) mod baselines;
 mod capacity;
 mod certificates;
+mod deliveries;
 mod formation;
 mod links;
 mod members;

@@ -3,6 +3,7 @@
 
 use crate::cluster::access::AccessSummary;
 use crate::cluster::certificate::CertificateStatus;
+use crate::cluster::delivery::DeliveryReport;
 use crate::cluster::description::ClusterDescription;
 use crate::cluster::disk_space::DiskSpace;
 use crate::cluster::error_cause::{ErrorCause, MemberCause};
@@ -17,13 +18,15 @@ use crate::cluster::witness::WitnessStatus;
 use crate::cluster::write_health::WriteHealth;
 use holm_state::usage::StoreUsage;
 use serde::{Deserialize, Serialize, Serializer};
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
+use tokio::time::Instant;
 
 /// All that a member reports about itself. Returned by [`Node::report`](crate::Node::report).
 ///
 /// A field is empty if the member's version does not report it. A peer's report lacks the fields
-/// after `disk_space`.
+/// after `deliveries`.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 #[non_exhaustive]
@@ -54,6 +57,9 @@ pub struct MemberReport {
     /// The space for the data directory, if its disk has a known size.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub disk_space: Option<DiskSpace>,
+    /// The deliveries of events, while the member leads. Peers get only the 16 that wait longest.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub deliveries: Vec<DeliveryReport>,
     /// The [name of the build](crate::NodeBuilder::build_name), and the version of Holm.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub build: Option<String>,
@@ -77,6 +83,9 @@ pub struct MemberReport {
     pub(crate) situation: Option<Situation>,
     #[serde(skip)]
     pub(crate) placement: Placement,
+    /// The input of `deliveries`, each with the start of its wait.
+    #[serde(skip)]
+    pub(crate) active_deliveries: BTreeMap<u64, (DeliveryReport, Instant)>,
     /// The time since the applier was last seen idle.
     #[serde(skip)]
     pub(crate) applier_busy_ms: u64,
@@ -146,7 +155,16 @@ pub(crate) struct SharedReport(Arc<RwLock<MemberReport>>);
 impl SharedReport {
     /// Returns a copy of the whole report.
     pub(crate) fn with_status(&self, status: &Status) -> MemberReport {
-        MemberReport { status: status.clone(), ..self.read().clone() }
+        let mut report = MemberReport { status: status.clone(), ..self.read().clone() };
+
+        for (mut delivery, since) in std::mem::take(&mut report.active_deliveries).into_values() {
+            if delivery.pending > 0 {
+                delivery.waiting_ms = since.elapsed().as_millis().try_into().unwrap_or(u64::MAX);
+            }
+            report.deliveries.push(delivery);
+        }
+        report.deliveries.sort_by_key(|delivery| Reverse(delivery.waiting_ms));
+        report
     }
 
     pub(crate) fn read(&self) -> RwLockReadGuard<'_, MemberReport> {

@@ -15,8 +15,8 @@
 //!
 //! Since 0.1.4, the response to a status call may end with a trailer:
 //! `255 │ causes of errors │ health of writes │ optional summary of access rules │ certificates │
-//! clusters │ since 0.1.5, optional error of a reload │ optional disk space │ ignored`. An older
-//! version still decodes such a status, but not its URL.
+//! clusters │ since 0.1.5, optional error of a reload │ optional disk space │ deliveries │
+//! ignored`. An older version still decodes such a status, but not its URL.
 
 use crate::cluster::capabilities::{Capabilities, Capability};
 use crate::cluster::certificate::REPORTED_CERTIFICATES_MAX;
@@ -35,6 +35,8 @@ pub(crate) const QUERY: &[u8] = &[2];
 const RESPONSE_TAG: u8 = u8::MAX;
 /// Ends the URL in the response to a status call. UTF-8 never has this byte.
 const URL_END: u8 = u8::MAX;
+/// The number of deliveries in a trailer.
+const REPORTED_DELIVERIES_MAX: usize = 16;
 
 const RELEASE_0_1_2: Capabilities = Capabilities {
     protocol: 1,
@@ -148,6 +150,7 @@ pub(crate) fn encode_report(report: &MemberReport) -> Vec<u8> {
         &report.clusters,
         &report.reload_error,
         report.disk_space,
+        &report.deliveries[..report.deliveries.len().min(REPORTED_DELIVERIES_MAX)],
     );
     postcard::to_extend(&trailer, encode_status(report)).expect("a trailer is always serializable")
 }
@@ -171,6 +174,7 @@ pub(crate) fn decode_report(response: &[u8]) -> Option<(MemberReport, u8)> {
         clusters: take_field(trailer).unwrap_or_default(),
         reload_error: take_field(trailer).flatten(),
         disk_space: take_field(trailer).flatten(),
+        deliveries: take_field(trailer).unwrap_or_default(),
         status,
         page_url,
         ..MemberReport::default()

@@ -2,6 +2,7 @@
 //! watch the state, and add nothing to the protocol.
 
 mod delivery;
+mod progress;
 mod subscription;
 
 pub use subscription::Subscription;

@@ -6,7 +6,8 @@ use holm_raft_core::bug;
 use holm_raft_core::limit::{self, Limit};
 use serde::{Deserialize, Serialize};
 
-pub(super) const BATCH_EVENTS_MAX: usize = 1_000;
+/// The size of the largest batch.
+pub const BATCH_EVENTS_MAX: usize = 1_000;
 
 /// An event from an [`Outbox`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -91,11 +92,11 @@ pub fn next_after<E: Clone>(outbox: &Outbox<E>, after: u64) -> Option<Result<Eve
     }
 }
 
-/// Returns the oldest unacknowledged events after the position `delivered`, if there are any.
-pub fn next_batch<E: Clone>(outbox: &Outbox<E>, delivered: u64) -> Option<Batch<E>> {
+/// Returns up to `count` unacknowledged events after the position `delivered`, if there are any.
+pub fn next_batch<E: Clone>(outbox: &Outbox<E>, delivered: u64, count: usize) -> Option<Batch<E>> {
     let after = outbox.acknowledged.max(delivered);
     let events_max = limit::value(Limit::DeliveryBatchEvents, BATCH_EVENTS_MAX);
-    let events: Vec<_> = events_after(outbox, after).take(events_max).collect();
+    let events: Vec<_> = events_after(outbox, after).take(events_max.min(count)).collect();
     limit::is_hit(Limit::DeliveryBatchEvents, events.len() == events_max);
     if events.is_empty() {
         return None;

@@ -17,7 +17,7 @@ fn overflow_is_reported_to_all_consumers() {
     let outbox = filled(2, 5);
     let gap = Gap { after: 0, resumes_after: 3, cause: GapCause::Overflow };
     assert_eq!(next_after(&outbox, 0), Some(Err(gap)));
-    assert_eq!(next_batch(&outbox, 0).unwrap().gap, Some(gap));
+    assert_eq!(next_batch(&outbox, 0, usize::MAX).unwrap().gap, Some(gap));
 
     assert_eq!(next_after(&outbox, 3), Some(Ok(Event { position: 4, value: 4 })));
     assert_eq!(next_after(&outbox, 5), None);
@@ -31,7 +31,7 @@ fn acknowledged_events_remain_for_subscribers() {
 
     outbox.acknowledge(2);
     assert!(!outbox.is_full());
-    assert_eq!(next_batch(&outbox, 0), None);
+    assert_eq!(next_batch(&outbox, 0, usize::MAX), None);
     assert_eq!(next_after(&outbox, 0), Some(Ok(Event { position: 1, value: 1 })));
 }
 
@@ -75,8 +75,8 @@ fn lower_capacity_keeps_pending_events() {
 #[test]
 fn backlog_is_split_into_batches() {
     let outbox = filled(2 * BATCH_EVENTS_MAX, BATCH_EVENTS_MAX + 1);
-    assert_eq!(next_batch(&outbox, 0).unwrap().events.len(), BATCH_EVENTS_MAX);
-    assert_eq!(next_batch(&outbox, BATCH_EVENTS_MAX as u64).unwrap().events.len(), 1);
+    assert_eq!(next_batch(&outbox, 0, usize::MAX).unwrap().events.len(), BATCH_EVENTS_MAX);
+    assert_eq!(next_batch(&outbox, BATCH_EVENTS_MAX as u64, usize::MAX).unwrap().events.len(), 1);
 }
 
 #[test]

@@ -81,8 +81,8 @@ pub(super) async fn check_at_end(members: &[Member]) {
     receiver::heal();
     let limit = Duration::from_micros(setting(|settings| settings.recovery_timeout));
 
-    let Ok((node, last)) = timeout(limit, wait_for_delivery(members)).await else {
-        return report!(AT_LEAST_ONCE, "events remain pending {limit:?} after the faults");
+    let Some((node, last)) = wait_for_delivery(members, limit).await else {
+        return report!(AT_LEAST_ONCE, "no pending event is delivered for {limit:?}");
     };
     History::with(|history| history.check_delivered(history.last_position()));
 
@@ -100,14 +100,23 @@ pub(super) async fn check_at_end(members: &[Member]) {
     }
 }
 
-/// Waits until no event is pending. Returns a node that says so, and the newest position.
-async fn wait_for_delivery(members: &[Member]) -> (Node<Register>, u64) {
-    loop {
+/// Waits until no event is pending. Returns a node that says so, and the newest position. A limited
+/// receiver needs time for each event, so `limit` applies to each decrease of the backlog.
+async fn wait_for_delivery(members: &[Member], limit: Duration) -> Option<(Node<Register>, u64)> {
+    let mut fewest = usize::MAX;
+    let mut deadline = Instant::now() + limit;
+    while Instant::now() <= deadline {
         if let Some(node) = configured(members).find_map(Member::running)
-            && node.read(|state| state.outbox().pending()).await == Ok(0)
+            && let Ok(pending) = node.read(|state| state.outbox().pending()).await
+            && pending < fewest
         {
-            return (node, History::with(|history| history.last_position()));
+            if pending == 0 {
+                return Some((node, History::with(|history| history.last_position())));
+            }
+            fewest = pending;
+            deadline = Instant::now() + limit;
         }
         sleep(POLL_INTERVAL).await;
     }
+    None
 }

@@ -1,4 +1,4 @@
-//! The slow and unreliable receiver to which each leader delivers the events of its outbox.
+//! The slow, limited and unreliable receiver to which each leader delivers its events.
 
 use super::register::{Change, Command, Register};
 use crate::common::random::Random;
@@ -17,6 +17,8 @@ use tokio::time::sleep;
 const LATENCIES_MS: RangeInclusive<u64> = 1..=4_000;
 /// One in this many requests to the receiver is lost.
 const LOSS_PERIOD: u64 = 5;
+/// The numbers of events after which a receiver refuses the rest of a batch, also once healed.
+const EVENT_LIMITS: [usize; 3] = [1, 3, usize::MAX];
 
 #[derive(Default)]
 struct Receiver {
@@ -39,7 +41,7 @@ pub(super) fn spawn_delivery(node: &Node<Register>) {
 }
 
 /// Sends a batch to the receiver. A failover can interrupt the request or the response.
-async fn send(batch: Batch<u64>, latency_ms_max: u64, mut random: Random) -> StateResult<()> {
+async fn send(mut batch: Batch<u64>, latency_ms_max: u64, mut random: Random) -> StateResult<()> {
     let is_healed = Receiver::with(|receiver| receiver.is_healed);
     let latency = Duration::from_millis(if is_healed { 0 } else { random.below(latency_ms_max) });
     sleep(latency).await;
@@ -52,10 +54,15 @@ async fn send(batch: Batch<u64>, latency_ms_max: u64, mut random: Random) -> Sta
     if batch.gap.is_some() && setting(|settings| settings.outbox_rejects) {
         report!(AT_LEAST_ONCE, "events are lost, although a full outbox rejects commands");
     }
+
+    let events_max =
+        Random::new(setting(|settings| settings.seed), streams::EVENTS).pick(&EVENT_LIMITS);
+    let is_complete = batch.events.len() <= events_max;
+    batch.events.truncate(events_max);
     History::with(|history| history.record_delivery(&batch));
 
     sleep(latency).await;
-    Ok(())
+    if is_complete { Ok(()) } else { Err("too many requests".into()) }
 }
 
 /// Makes the receiver refuse every batch until `outage` completes.

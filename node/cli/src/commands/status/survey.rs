@@ -191,6 +191,9 @@ fn fill_gaps(report: &mut MemberReport, direct: &MemberReport) {
     }
 
     report.disk_space = report.disk_space.or(direct.disk_space);
+    if report.deliveries.is_empty() {
+        report.deliveries.clone_from(&direct.deliveries);
+    }
     if report.reload_error.is_none() {
         report.reload_error.clone_from(&direct.reload_error);
     }

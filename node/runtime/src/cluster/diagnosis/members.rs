@@ -1,6 +1,7 @@
 //! Finds the members that are absent, refused or behind, or that report a problem of their own.
 
 use super::capacity;
+use super::deliveries;
 use super::{Cluster, Problem, ProblemCode, Severity, has_route, last_error, recovered_epoch};
 use crate::cluster::error_cause::ErrorCause;
 use crate::cluster::report::Counters;
@@ -18,6 +19,7 @@ impl Cluster<'_> {
         problems.extend(self.find_role_problem(status).or_else(|| self.find_lag(status)));
         problems.extend(self.find_disk_problem(status));
         problems.extend(capacity::find_low_disk(self.reports[&id]));
+        problems.extend(deliveries::find_stalled(self.reports[&id]));
 
         // The error in a member's own row is the problem of its state machine.
         if let Some(error) = last_error(status, id) {

@@ -181,6 +181,8 @@ pub enum ProblemCode {
     Certificate,
     /// A member has rejected its latest reload.
     ReloadRejected,
+    /// The leader has pending events, but has delivered none for a minute.
+    DeliveryStalled,
     /// An endpoint of `holm status` did not respond, or belongs to another cluster.
     Endpoint,
 }

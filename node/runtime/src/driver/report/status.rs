@@ -130,7 +130,15 @@ impl Reporter {
             cx.is_witness || cx.capabilities.supports(peer, Capability::ErrorCauses) == Some(true);
 
         let access = cx.system.access_summary();
-        let report = MemberReport { access, ..cx.report.with_status(&self.status.borrow()) };
+        let mut report = MemberReport { access, ..cx.report.with_status(&self.status.borrow()) };
+
+        // A handler's error may quote an event, and the witness is not trusted with data.
+        if cx.raft.configuration().witness().is_some_and(|witness| witness.node == peer) {
+            for delivery in &mut report.deliveries {
+                delivery.last_error = None;
+            }
+        }
+
         if sends_trailer { encode_report(&report) } else { encode_status(&report) }.into()
     }
 

@@ -1,14 +1,16 @@
 //! [`Node::deliver`], the loop in which the leader passes an outbox's events to a handler.
 
 use super::Selector;
+use super::progress::Progress;
 use crate::cluster::error::Error;
 use crate::config::stop::Stop;
 use crate::driver::requests::memory_budget::MemoryBudget;
 use crate::handle::{Leadership, Node};
 use holm_raft_core::bug;
 use holm_raft_core::limit::Limit;
-use holm_state::outbox::read::{Batch, Gap, acknowledged, next_batch};
+use holm_state::outbox::read::{BATCH_EVENTS_MAX, Batch, Gap, acknowledged, next_batch};
 use holm_state::{Outbox, StateMachine, StateResult};
+use std::any::type_name;
 use std::future::poll_fn;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::pin::{Pin, pin};
@@ -30,6 +32,9 @@ impl<S: StateMachine> Node<S> {
     ///
     /// - If `handler` fails or panics, it is called again with the unacknowledged events, after a
     ///   pause that doubles from 100 ms to 10 s. A call has no timeout.
+    /// - A leader's first batch has one event. The size doubles after a success and halves after a
+    ///   failure, so a receiver that accepts only a few events at a time still gets all of them.
+    /// - The leader's [report](Self::report) has the pending events and the last error.
     /// - When the leadership ends, the handler's future is dropped. The next leader repeats the
     ///   unacknowledged events, and may overlap with a deposed one. A receiver detects duplicates
     ///   by their positions.
@@ -76,42 +81,79 @@ impl<S: StateMachine, E: Clone + Send + Sync + 'static> Delivery<S, E> {
     async fn run(mut self) -> Stop {
         // Only a witness and a stopped member can never lead.
         while let Ok(leadership) = self.node.lead().await {
+            let progress = Progress::register(&self.node.handle.report, type_name::<E>());
+            let reporting = self.report_backlog(&progress);
             tokio::select! {
                 biased;
                 () = leadership.ended() => {}
-                () = self.deliver_in_term(&leadership) => {}
+                () = reporting => {}
+                () = self.deliver_in_term(&leadership, &progress) => {}
             }
             bug!(DeliveryEndsWithFirstTerm => break);
         }
         self.node.stopped().await
     }
 
+    /// Follows the outbox, also while the handler hangs. Completes only if the member is stopping.
+    fn report_backlog<'a>(
+        &self,
+        progress: &'a Progress,
+    ) -> impl Future<Output = ()> + use<'a, S, E> {
+        let select = Arc::clone(&self.select);
+        let mut previous = None;
+        let watch = self.node.watch_within(&MemoryBudget::new(Limit::Watches, 1), move |state| {
+            let outbox = select(state);
+            let backlog = (acknowledged(&outbox), outbox.pending());
+            (previous.replace(backlog) != Some(backlog)).then_some(backlog)
+        });
+
+        async move {
+            let Ok(mut watch) = watch else { return };
+            let mut reported = None;
+            while let Some((position, pending)) = watch.next().await {
+                if reported.replace(position).is_some_and(|earlier| earlier < position) {
+                    progress.record_acknowledgement();
+                }
+                progress.set_pending(pending);
+            }
+        }
+    }
+
     /// Delivers one batch after another. Returns only if the member is stopping.
-    async fn deliver_in_term(&mut self, leadership: &Leadership<S>) {
+    async fn deliver_in_term(&mut self, leadership: &Leadership<S>, progress: &Progress) {
         let mut delivered = 0;
-        let mut backoff = Backoff::new("delivery");
+        let mut backoff = Backoff::new("delivery", progress);
+
+        // A large first batch for a slow receiver could outlast every term.
+        let mut count = 1;
 
         // A retry reads the outbox again, so that a command can acknowledge an event that the
         // handler never accepts.
-        while let Some(batch) = self.wait_for_batch(delivered).await {
+        while let Some(batch) = self.wait_for_batch(delivered, count).await {
             let last = batch.events.last().map_or(delivered, |event| event.position);
+            let attempted = batch.events.len();
             self.report_gap(batch.gap);
 
-            bug!(DeliveryAcknowledgesFirst => self.acknowledge(leadership, last).await);
+            bug!(DeliveryAcknowledgesFirst => self.acknowledge(leadership, progress, last).await);
             if let Err(error) = self.call_handler(batch).await {
                 bug!(DeliverySkipsFailedBatch => delivered = last);
+
+                // The receiver may accept only the start of a batch, and would get that forever.
+                count = attempted.div_ceil(2);
+                bug!(DeliveryRepeatsWholeBatch => count = BATCH_EVENTS_MAX);
                 backoff.pause_after(error).await;
                 continue;
             }
             backoff.reset();
+            count = BATCH_EVENTS_MAX.min(2 * count);
 
-            self.acknowledge(leadership, last).await;
+            self.acknowledge(leadership, progress, last).await;
             delivered = last;
         }
     }
 
-    /// Waits for unacknowledged events after the position `delivered`.
-    async fn wait_for_batch(&mut self, delivered: u64) -> Option<Batch<E>> {
+    /// Waits for up to `count` unacknowledged events after the position `delivered`.
+    async fn wait_for_batch(&mut self, delivered: u64, count: usize) -> Option<Batch<E>> {
         let select = Arc::clone(&self.select);
         let watch = self.node.watch_within(&self.watch_budget, move |state| {
             let outbox = select(state);
@@ -129,7 +171,7 @@ impl<S: StateMachine, E: Clone + Send + Sync + 'static> Delivery<S, E> {
                 );
             }
 
-            if let Some(batch) = next_batch(&outbox, delivered) {
+            if let Some(batch) = next_batch(&outbox, delivered, count) {
                 return Some(batch);
             }
         }
@@ -164,8 +206,13 @@ impl<S: StateMachine, E: Clone + Send + Sync + 'static> Delivery<S, E> {
     }
 
     /// Proposes an acknowledgement until it is applied. It is idempotent, and so needs no key.
-    async fn acknowledge(&mut self, leadership: &Leadership<S>, position: u64) {
-        let mut backoff = Backoff::new("acknowledgement");
+    async fn acknowledge(
+        &mut self,
+        leadership: &Leadership<S>,
+        progress: &Progress,
+        position: u64,
+    ) {
+        let mut backoff = Backoff::new("acknowledgement", progress);
         loop {
             let command = (self.acknowledgement)(position);
             let Err(error) = leadership.propose(command).await else { return backoff.reset() };
@@ -179,19 +226,21 @@ impl<S: StateMachine, E: Clone + Send + Sync + 'static> Delivery<S, E> {
     }
 }
 
-/// Spaces out the retries of an operation, and logs when its failures begin and end.
-struct Backoff {
+/// Spaces out the retries of an operation, and reports its failures.
+struct Backoff<'a> {
+    progress: &'a Progress,
     operation: &'static str,
     /// The previous pause, or `None` after a success.
     pause: Option<Duration>,
 }
 
-impl Backoff {
-    const fn new(operation: &'static str) -> Self {
-        Self { operation, pause: None }
+impl<'a> Backoff<'a> {
+    const fn new(operation: &'static str, progress: &'a Progress) -> Self {
+        Self { progress, operation, pause: None }
     }
 
     async fn pause_after(&mut self, error: String) {
+        self.progress.record_error(&error);
         if self.pause.is_none() {
             tracing::warn!("the {} of events has failed, and is retried: {error}", self.operation);
         }

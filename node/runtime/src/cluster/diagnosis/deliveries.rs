@@ -1,0 +1,24 @@
+//! Finds the deliveries of events that make no progress.
+
+use super::{Problem, ProblemCode, Severity};
+use crate::cluster::report::MemberReport;
+
+/// The wait after which a delivery is stalled. It allows for a restart of the receiver.
+const STALL_MS: u64 = 60_000;
+
+/// Reports each delivery whose handler keeps failing, or hangs.
+pub(super) fn find_stalled(report: &MemberReport) -> impl Iterator<Item = Problem> {
+    let id = report.status.node;
+    let stalled = report.deliveries.iter().filter(|delivery| delivery.waiting_ms >= STALL_MS);
+
+    stalled.map(move |delivery| {
+        let description = format!(
+            "member {id} has delivered no event of the type {} for over a minute ({} pending): {}",
+            delivery.event_type,
+            delivery.pending,
+            delivery.last_error.as_deref().unwrap_or("no error is known")
+        );
+        let hint = "check the receiver; if only this member can't reach it, run `holm transfer`";
+        Severity::Persistent.problem_at(id, ProblemCode::DeliveryStalled, description, hint)
+    })
+}
