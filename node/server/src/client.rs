@@ -305,7 +305,12 @@ impl Client {
             Ok(Head { response, retry_after, stream })
         };
 
+        // A failed attempt is repeated at the next address, but a cancelled one is not.
+        let (preference, address_count) = names.preference(endpoint.host());
+        let cancellation = preference.attempt(position, address_count);
         let result = tokio::time::timeout(timeout, exchange).await;
+        cancellation.dismiss();
+
         result.unwrap_or_else(|_| Err(no_response(timeout))).map_err(|problem| {
             // Without a connection, no part of the request can have reached the member.
             let is_connected = connection.connection_metadata().is_some();

@@ -44,6 +44,8 @@ holm_raft_core::mutations! {
     AbandonedAttemptIgnored,
     /// A remote client acts on a refusal, although an earlier attempt had an unknown outcome.
     RemoteTrustsLastRefusal,
+    /// A remote client keeps preferring an endpoint at which its attempts are cancelled.
+    CancelledAttemptIgnored,
     /// Only the first command of a batch is applied.
     BatchAppliedInPart,
     /// The driver does not send the core's reports.

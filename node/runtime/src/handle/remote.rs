@@ -6,6 +6,9 @@ mod client;
 pub mod failover;
 mod ids;
 pub mod member;
+pub mod preference;
+#[cfg(test)]
+mod tests;
 
 pub use crate::state::envelope::SessionPosition;
 pub use client::RemoteClient;
@@ -31,7 +34,7 @@ pub const NO_ROUTE: &str = "no such route";
 /// A request to any member.
 #[derive(Clone, Debug)]
 pub enum Request {
-    /// Opens a session.
+    /// Opens a session. Since 0.1.5, the response has its retention in milliseconds.
     OpenSession {
         /// The client's cluster, once it is known.
         history: Option<HistoryId>,
@@ -114,6 +117,9 @@ impl From<Error> for Fault {
 /// An attempt in flight.
 pub type Sending<'a> = Pin<Box<dyn Future<Output = Result<Served, Fault>> + Send + 'a>>;
 
+/// A probe in flight.
+pub type Probing<'a> = Pin<Box<dyn Future<Output = bool> + Send + 'a>>;
+
 /// Carries requests to a fixed list of endpoints.
 pub trait Transport: Sync {
     /// Returns the number of endpoints.
@@ -121,6 +127,11 @@ pub trait Transport: Sync {
 
     /// Sends `request` once, and completes within the attempt's timeout.
     fn send<'a>(&'a self, request: &'a Request, attempt: Attempt) -> Sending<'a>;
+
+    /// Asks the endpoint of `attempt` whether it is running `query`. A failure counts as no.
+    fn is_running<'a>(&'a self, _query: &'a Request, _attempt: Attempt) -> Probing<'a> {
+        Box::pin(std::future::ready(false))
+    }
 }
 
 /// Returns the name by which a client and a member compare their state machines.

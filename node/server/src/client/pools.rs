@@ -2,6 +2,7 @@
 //! keep using one that has failed. So each position in the list of addresses has its own pool.
 
 use bytes::Bytes;
+use holm_runtime::handle::remote::preference::Preference;
 use http_body_util::Full;
 use hyper_rustls::{HttpsConnector, HttpsConnectorBuilder};
 use hyper_util::client::legacy;
@@ -57,8 +58,7 @@ pub(super) struct Names(Arc<Mutex<BTreeMap<String, Addresses>>>);
 #[derive(Debug, Default)]
 struct Addresses {
     list: Vec<SocketAddr>,
-    /// The position of the address that gave the latest final response.
-    preferred: usize,
+    preferred: Arc<Preference>,
 }
 
 impl Names {
@@ -66,14 +66,20 @@ impl Names {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).get_mut(host).map(action)
     }
 
+    /// Returns the preference among the addresses of `host`, and their number.
+    pub(super) fn preference(&self, host: &str) -> (Arc<Preference>, usize) {
+        self.with(host, |known| (Arc::clone(&known.preferred), known.list.len()))
+            .unwrap_or_default()
+    }
+
     /// Returns the position of the address for a request that has had `repetition` attempts.
     pub(super) fn choose(&self, host: &str, repetition: usize) -> usize {
-        self.with(host, |known| (known.preferred + repetition) % known.list.len().max(1))
-            .unwrap_or(0)
+        let (preference, count) = self.preference(host);
+        (preference.get() + repetition) % count.max(1)
     }
 
     pub(super) fn prefer(&self, host: &str, position: usize) {
-        self.with(host, |known| known.preferred = position);
+        self.with(host, |known| known.preferred.set(position));
     }
 
     pub(super) fn has_several_addresses(&self, host: &str) -> bool {

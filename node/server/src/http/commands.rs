@@ -9,7 +9,7 @@ use super::idempotency::IdempotencyKey;
 use super::input::{BodyInput, Query, read_body};
 use super::{App, Context, Gate, assemble_router, cluster, history};
 use crate::http::headers::CommonHeaders;
-use crate::web::commands::{COMMANDS_PATH, QUERIES_PATH, SESSIONS_PATH};
+use crate::web::commands::{COMMANDS_PATH, QUERIES_PATH, SESSIONS_PATH, query_checksum};
 use crate::web::response::{Problem, json_response};
 use axum::Router;
 use axum::extract::{RawQuery, Request, State};
@@ -26,11 +26,15 @@ use serde_json::json;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::pin::Pin;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Instant;
 
 const COMMAND_PARAMS: &[&str] =
     &["session", "sequence", "acknowledged", "state", "encoding", "timeout_ms"];
-const SESSION_AND_QUERY_PARAMS: &[&str] = &["cluster", "state", "encoding", "timeout_ms"];
+const SESSION_PARAMS: &[&str] = &["cluster", "state", "encoding", "timeout_ms"];
+const QUERY_PARAMS: &[&str] = &["cluster", "state", "encoding", "running", "timeout_ms"];
+/// Takes the place of a checksum while no query runs.
+const NO_QUERY: u64 = u64::MAX;
 
 type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 type Handler =
@@ -73,8 +77,10 @@ pub(crate) fn with_queries<S: StateMachine + Queryable>(
     let mut routes = without_queries(node, filter);
 
     let node = Arc::new(node.clone());
-    let handler: Handler =
-        Arc::new(move |app, input| Box::pin(query(app, Arc::clone(&node), input)));
+    let running = Arc::new(AtomicU64::new(NO_QUERY));
+    let handler: Handler = Arc::new(move |app, input| {
+        Box::pin(query(app, Arc::clone(&node), Arc::clone(&running), input))
+    });
     routes.push(Route { path: QUERIES_PATH, handler });
     routes
 }
@@ -156,7 +162,7 @@ fn parse_params(app: &App, input: &Input, allowed: &[&str]) -> Result<Query, Pro
 
 /// Handles `POST /v1/client-sessions`.
 async fn open_session(app: App, input: Input) -> Result<Response, Problem> {
-    let params = parse_params(&app, &input, SESSION_AND_QUERY_PARAMS)?;
+    let params = parse_params(&app, &input, SESSION_PARAMS)?;
     let encoding = Encoding::parse(&params)?;
     let history = format::history(&params)?;
     let timeout = params.timeout()?;
@@ -172,7 +178,7 @@ async fn open_session(app: App, input: Input) -> Result<Response, Problem> {
     let body = json!({
         "session": session.to_string(),
         "cluster": opened.history.to_string(),
-        "retention_ms": app.node.retention_ms(),
+        "retention_ms": opened.value,
     });
     Ok(json_response(StatusCode::OK, &body))
 }
@@ -214,20 +220,33 @@ async fn propose<S: StateMachine>(
     encoding.respond("reply", &served).map_err(|cause| errors::reply_lost(&cause))
 }
 
-/// Handles `POST /v1/queries`.
+/// Handles `POST /v1/queries`. `running` has the checksum of the query that the applier runs.
 async fn query<S: StateMachine + Queryable>(
     app: App,
     node: Arc<Node<S>>,
+    running: Arc<AtomicU64>,
     input: Input,
 ) -> Result<Response, Problem> {
-    let params = parse_params(&app, &input, SESSION_AND_QUERY_PARAMS)?;
+    let params = parse_params(&app, &input, QUERY_PARAMS)?;
+    if let Some(checksum) = format::parse_number(&params, "running")? {
+        let is_running = checksum != NO_QUERY && checksum == running.load(Relaxed);
+        let status = if is_running { StatusCode::ACCEPTED } else { StatusCode::NO_CONTENT };
+        return Ok(status.into_response());
+    }
+
     let encoding = Encoding::parse(&params)?;
     let history = format::history(&params)?;
     let timeout = params.timeout()?;
     let query: S::Query = encoding.decode("query", &input.body)?;
 
     // A panic would close the connection, and the client would retry until its timeout.
-    let read = move |state: &S| catch_unwind(AssertUnwindSafe(|| state.query(query))).ok();
+    let checksum = query_checksum(&input.body);
+    let read = move |state: &S| {
+        running.store(checksum, Relaxed);
+        let answer = catch_unwind(AssertUnwindSafe(|| state.query(query))).ok();
+        running.store(NO_QUERY, Relaxed);
+        answer
+    };
     let served = member::query(&node, history, timeout, read).await.map_err(errors::from_read)?;
     let answer = served.value.ok_or_else(|| errors::query_failed("`Queryable::query` panicked"))?;
 

@@ -30,6 +30,11 @@ const MAGIC_AND_VERSION: &[u8] = b"holm\x01";
 /// Enough for a response with a short reply, in bytes.
 const INITIAL_CAPACITY: usize = 64;
 
+/// Identifies a query's body in a probe. A collision only delays the client's failover.
+pub(crate) fn query_checksum(body: &[u8]) -> u64 {
+    crc32fast::hash(body).into()
+}
+
 pub(crate) fn encode_response(served: &Served<impl Serialize>) -> Result<Vec<u8>, String> {
     let mut body = Vec::with_capacity(INITIAL_CAPACITY);
     body.extend_from_slice(MAGIC_AND_VERSION);

@@ -6,6 +6,7 @@
 //! - Each result is true of all of a command's attempts. (`outcomes` checks this.)
 //! - A query sees every command that was applied before the query started.
 //! - Once the faults have ended, a client's next command succeeds, although an endpoint is down.
+//! - A caller that cancels each call early still gets past a silent endpoint.
 
 use super::clients::{NodeClient, tolerate};
 use crate::common::random::Random;
@@ -23,6 +24,7 @@ use holm_runtime::handle::remote::{
 use holm_runtime::{Applied, Error, Node};
 use std::ops::Range;
 use std::sync::Mutex;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{sleep, timeout};
@@ -35,6 +37,8 @@ const ENDPOINTS: u64 = 3;
 const TIMEOUT: Duration = Duration::from_millis(600);
 /// The longest delay of a late request or response, which outlasts its call.
 const DELAY_MS_MAX: u64 = 800;
+/// The longest time after which a caller cancels its command.
+const PATIENCE_MS_MAX: u64 = 1_500;
 /// The timeout of the final command, in multiples of a member's request timeout.
 const FINAL_TIMEOUT_FACTOR: u32 = 5;
 
@@ -103,8 +107,14 @@ impl NodeClient {
         for number in numbers.take_while(|_| self.should_continue()) {
             let command = Command::new(self.id(), number, REGISTER, Change::Put(number));
             let proposal = propose(client, transport, &command, TIMEOUT);
-            if track(first_member, command.id(), proposal).await.is_ok() {
-                count_event("remote commands");
+            let proposal = track(first_member, command.id(), proposal);
+
+            // The shorter limits cancel the call, at any point of its attempts.
+            let patience = Duration::from_millis(self.next_random() % PATIENCE_MS_MAX);
+            match timeout(patience, proposal).await {
+                Ok(Ok(_)) => count_event("remote commands"),
+                Ok(Err(_)) => {}
+                Err(_) => count_event("cancelled remote commands"),
             }
         }
 
@@ -145,9 +155,47 @@ pub(super) async fn check_at_end(seed: u64, members: &[Member]) {
         track(node.id(), command.id(), propose(&client, &transport, &command, limit)).await;
     tolerate(node.id(), result);
 
+    check_cancelling_caller(&transport).await;
+
     // A late request must not arrive during the remaining checks.
     drop(transport);
     all_arrived.recv().await;
+}
+
+/// Checks that a caller that cancels before any hedge reaches the second endpoint.
+async fn check_cancelling_caller(transport: &FaultyTransport) {
+    const PATIENCE: Duration = Duration::from_millis(100);
+
+    let transport = SilentFirst { inner: transport, is_passed: AtomicBool::new(false) };
+    let client = RemoteClient::default();
+    for _ in 0..transport.endpoint_count() {
+        let _ = timeout(PATIENCE, client.query(&transport, Bytes::new(), TIMEOUT)).await;
+    }
+
+    ensure(transport.is_passed.into_inner(), "liveness", || {
+        "a remote client whose caller cancels stays with a silent endpoint".to_owned()
+    });
+}
+
+/// A transport whose first endpoint never responds.
+struct SilentFirst<'a> {
+    inner: &'a FaultyTransport,
+    is_passed: AtomicBool,
+}
+
+impl Transport for SilentFirst<'_> {
+    fn endpoint_count(&self) -> usize {
+        self.inner.endpoint_count()
+    }
+
+    fn send<'a>(&'a self, request: &'a Request, attempt: Attempt) -> Sending<'a> {
+        if attempt.endpoint == 0 {
+            return Box::pin(std::future::pending());
+        }
+
+        self.is_passed.store(true, Ordering::Relaxed);
+        self.inner.send(request, attempt)
+    }
 }
 
 async fn propose(
@@ -245,8 +293,7 @@ async fn serve(
 ) -> Result<Served, Error> {
     let Served { history, index, value } = match request {
         Request::OpenSession { history } => {
-            let opened = member::open_session(node.handle(), history, limit).await?;
-            Served { history: opened.history, index: opened.index, value: 0_u64 }
+            member::open_session(node.handle(), history, limit).await?
         }
         Request::Command { position, command } => {
             let command: Command = postcard::from_bytes(&command).expect("the client encoded it");
@@ -256,11 +303,11 @@ async fn serve(
             member::query(node, history, limit, Register::applied).await?
         }
     };
-    Ok(Served { history, index, value: Bytes::copy_from_slice(&value.to_le_bytes()) })
+    Ok(Served { history, index, value: postcard::to_stdvec(&value).expect("a number").into() })
 }
 
 fn value_of(served: &Served) -> u64 {
-    u64::from_le_bytes(served.value[..].try_into().expect("`serve` encoded a number"))
+    postcard::from_bytes(&served.value).expect("`serve` encoded a number")
 }
 
 fn no_response() -> Fault {

@@ -1,5 +1,6 @@
 //! [`RemoteClient`], which decides what to retry, where, and what the caller may conclude.
 
+use super::preference::Preference;
 use super::{
     Fault, HistoryId, NO_ROUTE, OTHER_CLUSTER, OTHER_HISTORY, OTHER_STATE_MACHINE, Request, Served,
     SessionId, Transport, no_member_available, rejected,
@@ -10,12 +11,19 @@ use crate::handle::remote::failover::{Attempt, Failover, Failure, Mode, Profile,
 use crate::handle::writes::client_session::ClientSession;
 use bytes::Bytes;
 use holm_raft_core::bug;
-use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Mutex, PoisonError};
+use holm_state::codec;
+use std::convert::Infallible;
+use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
+use tokio::time::{Instant, sleep};
 
 /// The codes with which a member refuses a command itself.
 const BAD_COMMAND: [&str; 3] = ["bad request", "forbidden", "too large"];
+
+/// The default of `idempotency_retention`, for a member that does not state its own.
+const ASSUMED_RETENTION: Duration = Duration::from_secs(600);
+/// The number of times that a slow query's member is probed before the query would be hedged.
+const PROBES_PER_HEDGE_DELAY: u32 = 4;
 
 /// The state of a client that is not a member.
 #[derive(Default)]
@@ -23,8 +31,26 @@ pub struct RemoteClient {
     session: ClientSession<SessionId>,
     /// The cluster that responded first, as of its latest known restore or recovery.
     history: Mutex<Option<HistoryId>>,
-    /// The endpoint that served the latest request, and gets the first attempt of the next.
-    preferred: AtomicUsize,
+    endpoint: Preference,
+    lifetime: Mutex<Option<SessionLifetime>>,
+}
+
+/// The cluster keeps a session for at least `retention` after `used_at`.
+#[derive(Clone, Copy)]
+struct SessionLifetime {
+    session: SessionId,
+    retention: Duration,
+    used_at: Instant,
+}
+
+/// The attempts of one request.
+struct Attempts<'a, T> {
+    transport: &'a T,
+    request: &'a Request,
+    endpoint: &'a Preference,
+    probe_pause: Duration,
+    /// The endpoint that has last confirmed that it runs the query, and the time of that.
+    confirmation: Mutex<Option<(usize, Instant)>>,
 }
 
 impl RemoteClient {
@@ -36,12 +62,30 @@ impl RemoteClient {
         timeout: Duration,
     ) -> Result<Served, Error> {
         let deadline = Deadline::new(timeout);
+        self.forget_idle_session();
+
         let open = || self.open_session(transport, &deadline);
         let send = |position| {
             let request = Request::Command { position, command: command.clone() };
             self.send(transport, request, &deadline)
         };
-        self.session.propose(&deadline, open, send).await
+        let served = self.session.propose(&deadline, open, send).await?;
+
+        if let Some(lifetime) = &mut *lock(&self.lifetime) {
+            lifetime.used_at = lifetime.used_at.max(deadline.started_at);
+        }
+        Ok(served)
+    }
+
+    /// Leaves a session that may expire during the next command. If the first endpoint is silent,
+    /// the second one would refuse such a command, and its outcome would stay unknown.
+    fn forget_idle_session(&self) {
+        let lifetime = *lock(&self.lifetime);
+        if let Some(SessionLifetime { session, retention, used_at }) = lifetime
+            && used_at.elapsed() > retention / 2
+        {
+            self.session.forget_session(session);
+        }
     }
 
     /// Sends an encoded query.
@@ -65,7 +109,13 @@ impl RemoteClient {
         let request = Request::OpenSession { history: self.history() };
         let served = self.send(transport, request, deadline).await?;
         self.bind_to(served.history)?;
-        Ok(SessionId { history: served.history, index: served.index })
+
+        let session = SessionId { history: served.history, index: served.index };
+        let retention =
+            codec::decode(&served.value).map_or(ASSUMED_RETENTION, Duration::from_millis);
+        let used_at = deadline.started_at;
+        *lock(&self.lifetime) = Some(SessionLifetime { session, retention, used_at });
+        Ok(session)
     }
 
     /// Sends a request to one endpoint after another. An error covers all of the attempts.
@@ -88,13 +138,18 @@ impl RemoteClient {
             body_bytes: request.body().len(),
         };
         let mut failover = Failover::new(transport.endpoint_count(), profile, timeout);
-        failover.start_at(self.preferred.load(Ordering::Relaxed));
+        failover.start_at(self.endpoint.get());
 
-        let error = match failover.run(|attempt| send_once(transport, &request, attempt)).await {
-            Some(Ok(served)) => {
-                self.preferred.store(failover.endpoint_index(), Ordering::Relaxed);
-                return Ok(served);
-            }
+        let attempts = Attempts {
+            transport,
+            request: &request,
+            endpoint: &self.endpoint,
+            probe_pause: failover.hedge_delay() / PROBES_PER_HEDGE_DELAY,
+            confirmation: Mutex::default(),
+        };
+        let send = |attempt| attempts.send(attempt);
+        let error = match failover.run_with_confirmations(send, || attempts.confirmed_at()).await {
+            Some(Ok(served)) => return Ok(served),
             Some(Err(error)) => error,
             None => failover.best_failure().map_or(deadline.unavailable(), |it| it.error.clone()),
         };
@@ -120,12 +175,12 @@ impl RemoteClient {
     }
 
     fn history(&self) -> Option<HistoryId> {
-        *self.history.lock().unwrap_or_else(PoisonError::into_inner)
+        *lock(&self.history)
     }
 
     /// Forgets a history and its session, but nothing newer that a concurrent call has learned.
     fn unbind_from(&self, replaced: HistoryId) {
-        let mut bound = self.history.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut bound = lock(&self.history);
         if *bound == Some(replaced) {
             tracing::warn!("the cluster was replaced; further calls go to the new one");
             *bound = None;
@@ -141,7 +196,7 @@ impl RemoteClient {
     /// Records the history of a response. Members refuse a client of another cluster, so this fails
     /// only if the client's first requests were concurrent, and reached different clusters.
     fn bind_to(&self, history: HistoryId) -> Result<(), Error> {
-        let mut bound = self.history.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut bound = lock(&self.history);
         match *bound {
             Some(known) if known.continues(history) => {}
             Some(known) if !history.continues(known) => {
@@ -153,17 +208,52 @@ impl RemoteClient {
     }
 }
 
-/// Makes one attempt. Returns its final result, or a failure that another attempt may overcome.
-async fn send_once(
-    transport: &impl Transport,
-    request: &Request,
-    attempt: Attempt,
-) -> Result<Result<Served, Error>, Failure<Error>> {
-    match transport.send(request, attempt).await {
-        Ok(served) => Ok(Ok(served)),
-        Err(Fault::Response { error, .. }) if is_final(request, &error) => Ok(Err(error)),
-        Err(fault) => Err(classify(request, fault)),
+impl<T: Transport> Attempts<'_, T> {
+    /// Makes one attempt. Returns its final result, or a failure that another attempt may overcome.
+    async fn send(&self, attempt: Attempt) -> Result<Result<Served, Error>, Failure<Error>> {
+        let guard = self.endpoint.attempt(attempt.endpoint, self.transport.endpoint_count());
+        let started_at = Instant::now();
+        let is_query = matches!(self.request, Request::Query { .. });
+        let result = tokio::select! {
+            biased;
+            result = self.transport.send(self.request, attempt) => result,
+            never = self.probe(attempt), if is_query => match never {},
+        };
+
+        // A query that has outlasted its timeout on one member would only block the next one too.
+        let confirmation =
+            lock(&self.confirmation).take_if(|(endpoint, _)| *endpoint == attempt.endpoint);
+        let is_too_slow = confirmation.is_some()
+            && attempt.member_timeout.is_some_and(|timeout| started_at.elapsed() >= timeout);
+
+        let result = match result {
+            Ok(served) => Ok(served),
+            Err(Fault::Response { error, .. }) if is_too_slow => return Ok(Err(error)),
+            Err(Fault::Response { error, .. }) if is_final(self.request, &error) => Err(error),
+            Err(fault) => return Err(classify(self.request, fault)),
+        };
+        guard.succeed();
+        Ok(result)
     }
+
+    /// Keeps asking whether the query is running. That the member is alive would not be enough,
+    /// because it may lack a quorum, or the query's connection may be dead.
+    async fn probe(&self, attempt: Attempt) -> Infallible {
+        loop {
+            sleep(self.probe_pause).await;
+            if self.transport.is_running(self.request, attempt).await {
+                *lock(&self.confirmation) = Some((attempt.endpoint, Instant::now()));
+            }
+        }
+    }
+
+    fn confirmed_at(&self) -> Option<Instant> {
+        lock(&self.confirmation).map(|(_, at)| at)
+    }
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// Returns whether no other member should get the request after this error.

@@ -5,6 +5,7 @@
 //!   tried again after an exponential backoff, or after its `Retry-After`.
 //! - A slow attempt is hedged: it keeps running while another attempt starts, and the first final
 //!   response wins. A timeout could not distinguish a frozen member from a slow link.
+//! - An attempt is not hedged while its member confirms that it works on the request.
 //! - After a rejection, each other endpoint gets one turn, so one that is down delays no error.
 //! - A request on the whole state is too expensive to hedge. Its attempt continues for as long as
 //!   the member responds to liveness probes.
@@ -278,12 +279,30 @@ impl<E> Failover<E> {
     where
         F: Future<Output = Result<T, Failure<E>>>,
     {
+        self.run_with_confirmations(send, || None).await
+    }
+
+    /// Like [`run`](Self::run). `confirmed_at` returns the latest time at which a member has
+    /// confirmed its work on an attempt in flight, which starts the hedge delay again.
+    pub(super) async fn run_with_confirmations<T, F>(
+        &mut self,
+        send: impl Fn(Attempt) -> F,
+        confirmed_at: impl Fn() -> Option<Instant>,
+    ) -> Option<T>
+    where
+        F: Future<Output = Result<T, Failure<E>>>,
+    {
         let mut in_flight: Vec<InFlight<F>> = Vec::new();
         // The time from which another attempt may start although the latest one is still running.
         let mut hedge_at = None;
         // The time from which all attempts in flight count as slow.
         let mut overdue_at = self.deadline;
         loop {
+            if let Some(confirmed_at) = confirmed_at() {
+                overdue_at = overdue_at.max(confirmed_at + self.hedge_delay());
+                hedge_at = Some(overdue_at);
+            }
+
             let next = self.next_attempt(&in_flight, hedge_at);
             match next {
                 Some((target, start)) if start <= Instant::now() => {
@@ -312,7 +331,9 @@ impl<E> Failover<E> {
                 completed = first_completed(&mut in_flight) => completed,
                 () = sleep_until(next_start), if next.is_some() => continue,
                 () = sleep_until(overdue_at), if may_abandon => {
-                    in_flight.clear();
+                    if confirmed_at().is_none_or(|at| at + self.hedge_delay() <= overdue_at) {
+                        in_flight.clear();
+                    }
                     continue;
                 }
             };

@@ -25,16 +25,17 @@ pub fn check_state_name(node: &Handle, name: &str) -> Result<(), Error> {
     Err(rejected(OTHER_STATE_MACHINE, reason))
 }
 
-/// Opens a session, if this member continues the `expected` history.
+/// Opens a session, if this member continues the `expected` history. The value is the session's
+/// retention in milliseconds.
 pub async fn open_session(
     node: &Handle,
     expected: Option<HistoryId>,
     timeout: Option<Duration>,
-) -> Result<Served<()>, Error> {
+) -> Result<Served<u64>, Error> {
     let deadline = node.proposal_deadline(timeout);
     let history = check_history(node, expected, &deadline).await?;
     let index = node.open_client_session(&deadline).await?;
-    Ok(Served { history, index, value: () })
+    Ok(Served { history, index, value: node.retention_ms() })
 }
 
 /// Proposes a command at its position in a session.

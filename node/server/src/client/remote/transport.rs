@@ -5,14 +5,14 @@ use crate::client::{Client, ClientError, ClientRequest, ClientResponse, Endpoint
 use crate::client::{no_response, tls_hint};
 use crate::web::commands::{
     COMMANDS_PATH, NOT_UPGRADED, QUERIES_PATH, QUERY_FAILED, REPLY_LOST, RESPONSE_BYTES_MAX,
-    SESSION_EXPIRED, SESSIONS_PATH, decode_response,
+    SESSION_EXPIRED, SESSIONS_PATH, decode_response, query_checksum,
 };
 use crate::web::response::WITNESS_ERROR;
 use axum::http::{Method, StatusCode};
 use holm_runtime::Error;
 use holm_runtime::handle::remote::failover::Attempt;
 use holm_runtime::handle::remote::{
-    Fault, HistoryId, NO_ROUTE, Request, Sending, Served, SessionPosition, Transport,
+    Fault, HistoryId, NO_ROUTE, Probing, Request, Sending, Served, SessionPosition, Transport,
     no_member_available, not_upgraded, rejected,
 };
 use http_body_util::{BodyExt, Limited};
@@ -50,6 +50,18 @@ impl Transport for HttpTransport {
 
     fn send<'a>(&'a self, request: &'a Request, attempt: Attempt) -> Sending<'a> {
         Box::pin(self.exchange(request, attempt))
+    }
+
+    fn is_running<'a>(&'a self, query: &'a Request, attempt: Attempt) -> Probing<'a> {
+        let endpoint = &self.endpoints[attempt.endpoint];
+        let path = format!("{QUERIES_PATH}?running={}", query_checksum(&query.body()));
+        let probe = ClientRequest { method: Method::POST, ..ClientRequest::get(path) };
+        let client = self.client.for_attempt(endpoint, attempt);
+
+        Box::pin(async move {
+            let response = client.send(endpoint, &probe, attempt.timeout).await;
+            response.is_ok_and(|response| response.status == StatusCode::ACCEPTED)
+        })
     }
 }
 

@@ -112,7 +112,7 @@ pub(in crate::http) fn session_position(
     Ok(Some(SessionPosition { session, number, acknowledged }))
 }
 
-fn parse_number(params: &Query, name: &str) -> Result<Option<u64>, Problem> {
+pub(super) fn parse_number(params: &Query, name: &str) -> Result<Option<u64>, Problem> {
     let Some(text) = params.get(name) else { return Ok(None) };
     let invalid = |_| Problem::bad_request(format!("{name} is `{text}`"), "use a whole number");
     text.parse().map(Some).map_err(invalid)
