@@ -3,6 +3,7 @@
 //! responds.
 
 mod endpoint;
+pub mod environment;
 mod liveness;
 #[cfg(any(test, feature = "testing"))]
 pub mod mock;

@@ -9,12 +9,11 @@ use crate::client::{
 use axum::http::{Method, StatusCode};
 use clap::Args;
 use holm_runtime::cluster::certificate::CertificateStatus;
-use holm_server::file::secrets;
+use holm_server::client::environment::{DEFAULT_ENDPOINT, read_token};
 use holm_server::http::IDEMPOTENCY_KEY_BYTES_MAX;
 use holm_server::terminal::{align_columns, shell_word};
 use holm_server::tls;
 use holm_server::units::parse_timeout;
-use holm_server::web::access::Token;
 use holm_server::web::response::NO_ROUTE_ERROR;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -272,7 +271,7 @@ pub(super) struct ClientArgs {
         value_name = "URL|HOST:PORT",
         value_delimiter = ',',
         value_parser = |text: &str| Endpoint::parse(text).map(|_| text.trim().to_owned()),
-        default_value = "127.0.0.1:7680"
+        default_value = DEFAULT_ENDPOINT
     )]
     endpoint: Vec<String>,
     /// The parsed endpoints, whose default scheme depends on the TLS flags.
@@ -360,9 +359,6 @@ impl Args for TimeoutSource {
         command
     }
 }
-
-/// The variable with the token itself. It has no flag, because all users can see a command line.
-const TOKEN_VARIABLE: &str = "HOLM_TOKEN";
 
 const TLS_FLAGS: tls::FileLabels =
     tls::FileLabels { cert: "--cert", key: "--cert-key", ca: "--ca" };
@@ -558,27 +554,11 @@ impl ClientArgs {
             (None, Some(_)) => return Err("--cert requires --ca".into()),
         };
 
-        Ok(Client::with(Access { token: self.read_token()?, tls }))
+        Ok(Client::with(Access {
+            token: read_token("--token-file", self.token_file.as_deref())?,
+            tls,
+        }))
     }
-
-    /// Reads the access token from `--token-file`, or else from [`TOKEN_VARIABLE`].
-    fn read_token(&self) -> Result<Option<Token>, Failure> {
-        if let Some(path) = &self.token_file {
-            let hint = "specify a file created by `holm token new --out`";
-            let text = secrets::read_client_secret("--token-file", path, hint)?;
-            return parse_token(&text, &format!("--token-file: {}", path.display())).map(Some);
-        }
-
-        let text = std::env::var_os(TOKEN_VARIABLE).filter(|text| !text.is_empty());
-        text.map(|text| parse_token(&text.to_string_lossy(), TOKEN_VARIABLE)).transpose()
-    }
-}
-
-/// Parses the first line that is neither blank nor a `#` comment. An error names the `source`.
-fn parse_token(text: &str, source: &str) -> Result<Token, Failure> {
-    let mut lines = text.lines().map(|line| line.split('#').next().unwrap_or_default().trim());
-    let token = lines.find(|line| !line.is_empty()).unwrap_or_default().parse();
-    token.map_err(|problem| format!("{source}: {problem}").into())
 }
 
 #[cfg(test)]

@@ -4,10 +4,10 @@
 mod tests;
 mod transport;
 
+use super::environment::parse_token;
 use super::{Access, Client, Endpoint};
 use crate::http::VALUE_BYTES_MAX;
 use crate::tls::{self, FileLabels};
-use crate::web::access::Token;
 use crate::web::commands::QUERY_FAILED;
 use bytes::Bytes;
 use holm_runtime::cluster::topology::FileError;
@@ -52,7 +52,7 @@ pub struct Remote<S> {
     access: Arc<Access>,
     timeout: Duration,
     /// The problem with the endpoints or the token, which every call reports.
-    invalid_setting: Option<String>,
+    pub(super) invalid_setting: Option<String>,
     state_machine: PhantomData<fn() -> S>,
 }
 
@@ -83,13 +83,11 @@ impl<S: StateMachine> Remote<S> {
         }
     }
 
-    /// Sets the bearer token, ignoring whitespace around it. If the text is not a token, every call
-    /// fails at once with [`Error::Rejected`].
+    /// Sets the bearer token, which may be the contents of a file from `holm token new --out`. If
+    /// the text has no token, every call fails at once with [`Error::Rejected`].
     #[must_use]
     pub fn token(self, token: impl AsRef<str>) -> Self {
-        const BYTE_ORDER_MARK: char = '\u{feff}';
-
-        match token.as_ref().trim_start_matches(BYTE_ORDER_MARK).trim().parse::<Token>() {
+        match parse_token(token.as_ref()) {
             Ok(token) => self.change_access(|access| access.token = Some(token)),
             Err(problem) => Self { invalid_setting: Some(problem), ..self },
         }
