@@ -5,6 +5,7 @@
 pub(crate) mod applier;
 pub(crate) mod capacity;
 pub(crate) mod command_list;
+pub(crate) mod downgrade;
 pub(crate) mod envelope;
 pub mod replica;
 pub mod reply;

@@ -3,9 +3,11 @@
 //! command is committed, no member could apply it, so commands are checked before they are
 //! proposed.
 
+mod layout;
 mod stream;
 mod untrusted;
 
+pub use layout::{Downgrade, Layout};
 pub use stream::read;
 pub use untrusted::decode_untrusted;
 

@@ -8,6 +8,7 @@ use crate::common::random::Random;
 use bytes::Bytes;
 use holm_runtime::state::replica::harness::{AnyHarness, Harness, SnapshotAt};
 use holm_runtime::{Disk, Index, Position, StateMachine, StateResult};
+use holm_state::codec::{self, Downgrade, Layout};
 use std::any::Any;
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -60,6 +61,10 @@ pub(super) trait AnyBuild: Sync {
 
 /// The clients and the model of one build in one run.
 pub(super) trait AnyClients {
+    /// Sets the cluster's version, for which commands and replies are encoded from now on.
+    fn set_version(&mut self, version: u32);
+    /// Encodes the reply to an earlier command for that version.
+    fn upgrade_reply(&self, reply: Vec<u8>) -> Vec<u8>;
     /// Returns the client's next command, and the version that the command needs.
     fn next(&mut self, client: u64, random: &mut Random) -> Result<(Bytes, u32), Violation>;
     /// Lets the client check its reply, and a later state.
@@ -90,7 +95,12 @@ impl<M: StateMachine> AnyBuild for Build<M> {
 
     fn clients(&self) -> Box<dyn AnyClients + '_> {
         let model = self.workload.model.as_ref().map(|model| model());
-        Box::new(Clients { workload: &self.workload, clients: BTreeMap::new(), model })
+        Box::new(Clients {
+            workload: &self.workload,
+            clients: BTreeMap::new(),
+            model,
+            layout: Layout::new(0, M::STATE_VERSION),
+        })
     }
 }
 
@@ -102,6 +112,7 @@ struct Clients<'a, M: StateMachine> {
     workload: &'a Workload<M>,
     clients: BTreeMap<u64, Box<dyn Client<M>>>,
     model: Option<Box<Model<M>>>,
+    layout: Layout,
 }
 
 impl<M: StateMachine> Clients<'_, M> {
@@ -111,14 +122,29 @@ impl<M: StateMachine> Clients<'_, M> {
 }
 
 impl<M: StateMachine> AnyClients for Clients<'_, M> {
+    fn set_version(&mut self, version: u32) {
+        self.layout = Layout::new(version, M::STATE_VERSION);
+    }
+
+    fn upgrade_reply(&self, reply: Vec<u8>) -> Vec<u8> {
+        let value = self.layout.decode(|| codec::decode::<M::Reply>(&reply));
+        value
+            .and_then(|value| self.layout.run(|| codec::encode(&value, Vec::new())))
+            .unwrap_or(reply)
+    }
+
     fn next(&mut self, client: u64, random: &mut Random) -> Result<(Bytes, u32), Violation> {
         let command = self.client(client).next(random);
-        Ok((encode(&command, "a command")?, M::required_version(&command)))
+        let needed = match self.layout.downgrade(&command) {
+            Downgrade::Lossy => M::STATE_VERSION,
+            _ => M::required_version(&command),
+        };
+        Ok((self.layout.run(|| encode(&command, "a command"))?, needed))
     }
 
     fn check(&mut self, number: u64, command: &[u8], reply: &[u8], state: &dyn Any) -> Check {
-        let command = decode(command, "a command")?;
-        let reply = decode(reply, "a reply")?;
+        let command = self.layout.run(|| decode(command, "a command"))?;
+        let reply = self.layout.run(|| decode(reply, "a reply"))?;
 
         let client = self.client(number);
         let result = client.replied(command, reply).and_then(|()| client.sees(downcast(state)));
@@ -130,7 +156,8 @@ impl<M: StateMachine> AnyClients for Clients<'_, M> {
 
     fn model_reply(&mut self, command: &[u8], at: Position) -> Result<Option<Bytes>, Violation> {
         let Some(model) = &mut self.model else { return Ok(None) };
-        encode(&model(decode(command, "a command")?, at), "the model's reply").map(Some)
+        let reply = model(self.layout.run(|| decode(command, "a command"))?, at);
+        self.layout.run(|| encode(&reply, "the model's reply")).map(Some)
     }
 
     fn has_model(&self) -> bool {
@@ -138,10 +165,10 @@ impl<M: StateMachine> AnyClients for Clients<'_, M> {
     }
 
     fn describe_command(&self, command: &[u8]) -> String {
-        describe::<M::Command>(command)
+        self.layout.run(|| describe::<M::Command>(command))
     }
 
     fn describe_reply(&self, reply: &[u8]) -> String {
-        describe::<M::Reply>(reply)
+        self.layout.run(|| describe::<M::Reply>(reply))
     }
 }

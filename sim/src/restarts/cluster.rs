@@ -276,8 +276,15 @@ impl<'a> Cluster<'a> {
         self.last
     }
 
+    fn update_clients(&mut self) {
+        for clients in &mut self.clients {
+            clients.set_version(self.version);
+        }
+    }
+
     /// Proposes a command for each of some clients through `member`, and checks the replies.
     fn propose(&mut self, member: usize) -> Check {
+        self.update_clients();
         let build = self.members[member].build;
         let mut proposed = Vec::new();
         for client in 1..=self.random.between(1, CLIENTS) {
@@ -338,7 +345,10 @@ impl<'a> Cluster<'a> {
 
         // The retry must get the reply of the first attempt.
         let at = self.append(payload.clone(), &format!("a retry of entry {}", first.index));
-        self.replies.insert(at.index, self.replies[&first.index].clone());
+        self.update_clients();
+        let (replier, mut applied) = self.replies[&first.index].clone();
+        applied.reply = self.clients.last().expect("there is a build").upgrade_reply(applied.reply);
+        self.replies.insert(at.index, (replier, applied));
         self.counts.commands += 1;
         self.catch_up(member)
     }

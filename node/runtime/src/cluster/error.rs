@@ -104,6 +104,8 @@ pub enum Error {
         /// The id of a member that prevents the upgrade: it runs an older build, is unreachable, or
         /// waits for [`raise_version`](crate::Node::raise_version).
         node: u64,
+        /// The name of the command's or query's type, if the request has one.
+        type_name: Option<&'static str>,
     },
     /// A backup could not be written. The backup is incomplete.
     Write(String),
@@ -230,6 +232,16 @@ impl Error {
         )
     }
 
+    /// Names the type of the request in an [`Error::NotUpgraded`].
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn for_type(mut self, name: &'static str) -> Self {
+        if let Self::NotUpgraded { type_name, .. } = &mut self {
+            *type_name = Some(name);
+        }
+        self
+    }
+
     /// Returns the description of the problem, without the [hint](Self::hint).
     #[must_use]
     pub fn detail(&self) -> String {
@@ -291,7 +303,9 @@ impl Error {
                 format!("member {node} has not confirmed that it supports this command"),
                 "start it, or upgrade it",
             ),
-            Self::NotUpgraded { needed, version, node } => not_upgraded(*needed, *version, *node),
+            Self::NotUpgraded { needed, version, node, type_name } => {
+                not_upgraded(*needed, *version, *node, *type_name)
+            }
             Self::Write(reason) => plain(format!("the backup cannot be written: {reason}")),
             Self::DiskFull => ErrorMessage::new(
                 "this member's disk is full",
@@ -301,10 +315,7 @@ impl Error {
                 store_full_detail(Size(*bytes), *growth, Size(*limit), *node),
                 cause.hint(),
             ),
-            Self::Insecure => ErrorMessage::new(
-                "links between members are insecure and use no secrets",
-                "open the node with encrypted links",
-            ),
+            Self::Insecure => insecure_links(),
             Self::Witness => ErrorMessage::new("a witness has no data", "use another member"),
             Self::Encode(reason) => plain(format!("the command cannot be encoded: {reason}")),
             Self::Stopped { why } => plain(format!("the node has stopped: {why}")),
@@ -326,11 +337,19 @@ fn key_reused() -> ErrorMessage {
     )
 }
 
-fn not_upgraded(needed: u32, version: u32, node: u64) -> ErrorMessage {
+fn insecure_links() -> ErrorMessage {
+    ErrorMessage::new(
+        "links between members are insecure and use no secrets",
+        "open the node with encrypted links",
+    )
+}
+
+fn not_upgraded(needed: u32, version: u32, node: u64, type_name: Option<&str>) -> ErrorMessage {
+    let subject = type_name.map(|name| format!(" for this `{name}`")).unwrap_or_default();
     ErrorMessage::new(
         format!(
             "version {needed} is needed, but the cluster has version {version}, and member {node} \
-             has not agreed to raise it"
+             has not agreed to raise it{subject}"
         ),
         "start or upgrade that member, or call `Node::raise_version` if it upgrades manually",
     )

@@ -151,5 +151,5 @@ pub const fn no_member_available(reason: String) -> Error {
 
 /// Creates an [`Error::NotUpgraded`], which other crates can't construct.
 pub const fn not_upgraded(needed: u32, version: u32, node: u64) -> Error {
-    Error::NotUpgraded { needed, version, node }
+    Error::NotUpgraded { needed, version, node, type_name: None }
 }

@@ -26,7 +26,7 @@ use bytes::Bytes;
 use database::DatabaseState;
 use holm_raft_core::probe::{self, Probe};
 use holm_raft_core::{EntryId, Index, LogTime, bug};
-use holm_state::codec;
+use holm_state::codec::{self, Layout};
 use holm_state::digest::digest;
 use holm_state::durable::{AnyView, ViewUse};
 use holm_state::hash::{StateHash, StateHasher};
@@ -48,13 +48,32 @@ pub(crate) struct Replica<S> {
     has_logged_reply_error: bool,
     /// The first error about left-over bytes that was only logged.
     leftover_error: Option<ReplicaError>,
+    /// The index of the latest upgrade that this process has applied, and the layout before it.
+    last_upgrade: Option<(Index, Layout)>,
     /// Set when the replica is opened, if the state is in a database.
     database: Option<Box<DatabaseState>>,
 }
 
 impl<S: StateMachine> Replica<S> {
     pub(crate) fn new(state: S, system: Arc<system::SharedState>) -> Self {
-        Self { state, system, has_logged_reply_error: false, leftover_error: None, database: None }
+        Self {
+            state,
+            system,
+            has_logged_reply_error: false,
+            leftover_error: None,
+            last_upgrade: None,
+            database: None,
+        }
+    }
+
+    /// Returns the layout of the command and the reply of the entry at `index`.
+    fn layout_at(&self, index: Index) -> Layout {
+        match self.last_upgrade {
+            Some((upgrade, previous)) if index < upgrade => previous,
+            // A state without versions saves the lock.
+            _ if S::STATE_VERSION == 0 => Layout::new(0, 0),
+            _ => Layout::new(self.system.version(), S::STATE_VERSION),
+        }
     }
 
     /// Checks that a snapshot of the state machine can be encoded and decoded again.
@@ -175,7 +194,10 @@ impl<S: StateMachine> Replica<S> {
         };
         match cached {
             Ok(None) => {}
-            Ok(Some(first)) => return Ok(replay_reply::<S>(&envelope.body, &first)),
+            Ok(Some(first)) => {
+                let layout = self.layout_at(Index(first.index));
+                return Ok(replay_reply::<S>(&envelope.body, &first, layout));
+            }
             Err(error) => return Ok(Err(error)),
         }
 
@@ -274,14 +296,12 @@ impl<S: StateMachine> Replica<S> {
             return apply_encoded(&mut self.state, encoded).map_err(|error| undecodable(&error));
         }
 
-        let command = match postcard::take_from_bytes(encoded) {
-            Ok((command, [])) => Ok(command),
-            Ok((command, rest)) => {
-                let error = undecodable(&format!("{} bytes are left over", rest.len()));
-                self.on_leftover(error, self.system.version()).map(|()| command)
-            }
-            Err(error) => Err(undecodable(&error)),
-        };
+        let command = self.layout_at(index).decode(|| codec::decode(encoded)).or_else(|_| {
+            let (command, rest) =
+                postcard::take_from_bytes(encoded).map_err(|error| undecodable(&error))?;
+            let error = undecodable(&format!("{} bytes are left over", rest.len()));
+            self.on_leftover(error, self.system.version()).map(|()| command)
+        });
         let command = command.or_else(|error| S::replace_undecodable(encoded).ok_or(error))?;
 
         match self.transaction()? {
@@ -353,6 +373,10 @@ impl<S: StateMachine> Replica<S> {
 
     /// Migrates the state machine through each version up to `target`.
     fn upgrade(&mut self, target: u32, index: Index) -> Result<(), ReplicaError> {
+        if self.system.version() < target {
+            self.last_upgrade = Some((index, self.layout_at(index)));
+        }
+
         for previous in self.system.version()..target {
             let version = previous + 1;
             match self.transaction()? {
@@ -481,9 +505,13 @@ impl<S: StateMachine> Replica<S> {
             return None;
         }
 
-        let encoded = codec::encode(reply, Vec::new());
-        let checked =
-            encoded.as_ref().map_err(Clone::clone).and_then(|bytes| codec::check::<R>(bytes));
+        // The cache is a part of each snapshot, which older builds may load.
+        let layout = self.layout_at(index);
+        let encoded = layout.run(|| codec::encode(reply, Vec::new()));
+        let checked = encoded
+            .as_ref()
+            .map_err(Clone::clone)
+            .and_then(|bytes| layout.run(|| codec::check::<R>(bytes)));
         if let Err(reason) = checked
             && !self.has_logged_reply_error
         {
@@ -495,7 +523,11 @@ impl<S: StateMachine> Replica<S> {
 }
 
 /// Builds the result for a retried command from the cached reply of its first execution.
-fn replay_reply<S: StateMachine>(body: &Body, first: &CachedReply) -> ProposalResult<S::Reply> {
+fn replay_reply<S: StateMachine>(
+    body: &Body,
+    first: &CachedReply,
+    layout: Layout,
+) -> ProposalResult<S::Reply> {
     let index = Index(first.index);
     // An extension is a command of the built-in store that is outside its `Command` enum.
     let is_extension = S::HOLM_HOOKS.is_extension;
@@ -504,9 +536,9 @@ fn replay_reply<S: StateMachine>(body: &Body, first: &CachedReply) -> ProposalRe
             postcard::from_bytes(&first.reply)
                 .map(|reply| ProposalOutput::Extension(Applied { reply, index }))
         }
-        Body::Command(_) | Body::Fenced(..) => postcard::from_bytes(&first.reply)
+        Body::Command(_) | Body::Fenced(..) => decode_reply(&first.reply, layout)
             .map(|reply| ProposalOutput::Applied(Applied { reply, index })),
-        Body::Batch(_) => postcard::from_bytes(&first.reply)
+        Body::Batch(_) => decode_reply(&first.reply, layout)
             .map(|reply| ProposalOutput::Batch(Applied { reply, index })),
         Body::System(_) => postcard::from_bytes(&first.reply)
             .map(|reply| ProposalOutput::System(Applied { reply, index })),
@@ -514,6 +546,11 @@ fn replay_reply<S: StateMachine>(body: &Body, first: &CachedReply) -> ProposalRe
 
     // An undecodable reply affects only this caller. The replicated state is still correct.
     output.map_err(|_| RequestError::ReplyLost)
+}
+
+/// Decodes a cached reply. A program without versions may rely on ignoring left-over bytes.
+fn decode_reply<R: DeserializeOwned>(bytes: &[u8], layout: Layout) -> postcard::Result<R> {
+    layout.decode(|| codec::decode(bytes)).or_else(|_| postcard::from_bytes(bytes))
 }
 
 /// Builds the idempotency key for a command. The command's fingerprint prevents reuse of the key

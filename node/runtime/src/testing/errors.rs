@@ -32,7 +32,9 @@ fn next_variant(error: &Error) -> Option<Error> {
         Error::NotLeader { .. } => Error::TooLarge { what: "command", bytes: 2, limit: 1 },
         Error::TooLarge { .. } => Error::Busy { limit },
         Error::Busy { .. } => Error::OldMember { node },
-        Error::OldMember { .. } => Error::NotUpgraded { needed: 2, version: 1, node },
+        Error::OldMember { .. } => {
+            Error::NotUpgraded { needed: 2, version: 1, node, type_name: None }
+        }
         Error::NotUpgraded { .. } => Error::Write(reason),
         Error::Write(_) => Error::DiskFull,
         Error::DiskFull => Error::StoreFull { bytes: 1, growth: 1, limit: 1, node, cause },

@@ -48,7 +48,7 @@ impl Handle {
 
         result.map_err(|MemberSupport { node, .. }| match needed {
             Capability::Version(needed) | Capability::AutomaticVersion(needed) => {
-                Error::NotUpgraded { needed, version: self.system.version(), node }
+                Error::NotUpgraded { needed, version: self.system.version(), node, type_name: None }
             }
             _ => Error::OldMember { node },
         })

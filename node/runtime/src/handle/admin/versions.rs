@@ -12,8 +12,11 @@ use crate::cluster::error::Error;
 use crate::cluster::versions::{MemberVersion, Versions};
 use crate::handle::read::ReadOptions;
 use crate::handle::{Deadline, Handle, Node};
+use crate::state::envelope::Body;
 use crate::state::system::Command;
 use holm_raft_core::bug;
+use holm_state::codec::Downgrade;
+use std::pin::Pin;
 
 impl<S: StateMachine> Node<S> {
     /// Returns each member's build, and names the members that hold an upgrade of the state back.
@@ -115,7 +118,44 @@ impl Handle {
             let node = self.with_request_timeout(deadline.remaining());
             node.propose_version(supported.automatic_version).await
         });
-        raise.await.map_err(|error| deadline.not_proposed(error))
+        raise
+            .await
+            .map_err(|error| deadline.not_proposed(error).for_type(self.machine.command_type))
+    }
+
+    /// Returns whether `body` has a field that the cluster's version may lack.
+    pub(crate) fn has_later_fields(&self, body: &Body) -> bool {
+        self.machine.state_version > 0
+            && !matches!(self.machine.downgrade(body, self.system.version()), Downgrade::Unchanged)
+    }
+
+    /// Encodes `body` for the cluster's version, which must first rise if it can't hold the body.
+    /// The future is boxed because raising the version is a proposal too.
+    pub(crate) fn fit_to_version<'a>(
+        &'a self,
+        body: Body,
+        deadline: &'a Deadline,
+    ) -> Pin<Box<dyn Future<Output = Result<Body, Error>> + Send + 'a>> {
+        Box::pin(async move {
+            // This member may not have applied the latest upgrade.
+            self.catch_up_by(deadline).await.map_err(|error| deadline.not_proposed(error))?;
+
+            let encode_for = |version| match self.machine.downgrade(&body, version) {
+                Downgrade::Unchanged => Some(body.clone()),
+                Downgrade::Encoded(older) if !older.is_ambiguous => Some(older.body),
+                Downgrade::Encoded(_) | Downgrade::Lossy => None,
+            };
+            loop {
+                let version = self.system.version();
+                if let Some(body) = encode_for(version) {
+                    return Ok(body);
+                }
+
+                let newest = self.machine.state_version;
+                let needed = (version..newest).find(|later| encode_for(*later).is_some());
+                self.require_version(needed.unwrap_or(newest), deadline).await?;
+            }
+        })
     }
 
     /// Raises the version, unless it is already as high.

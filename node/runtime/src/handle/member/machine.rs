@@ -3,7 +3,9 @@
 use crate::StateMachine;
 use crate::compat::state_name;
 use crate::handle::Handle;
+use crate::state::downgrade::{OlderProposal, downgrade};
 use crate::state::envelope::Body;
+use holm_state::codec::{Downgrade, Layout};
 use serde::{Deserialize, Serialize};
 use std::any::Any;
 
@@ -12,6 +14,8 @@ use std::any::Any;
 pub(crate) struct Machine {
     pub(crate) name: &'static str,
     pub(crate) state_version: u32,
+    pub(crate) command_type: &'static str,
+    downgrade: fn(&Body, Layout) -> Downgrade<OlderProposal>,
     /// Returns an upper bound of the bytes that an encoded command adds to any state.
     pub(crate) growth_max: fn(&[u8]) -> u64,
     /// Encodes the command that upgrades the state to the newest extension.
@@ -31,10 +35,18 @@ impl Machine {
         Self {
             name: state_name::<S>(),
             state_version: S::STATE_VERSION,
+            command_type: std::any::type_name::<S::Command>(),
+            downgrade: downgrade::<S::Command>,
             growth_max: S::HOLM_HOOKS.growth_max,
             upgrade_command: S::HOLM_HOOKS.upgrade_command,
             copy_for_trial: |state| TrialState::new(downcast::<S>(state)),
         }
+    }
+
+    /// Converts a proposal of this build for a cluster that has `version`.
+    pub(crate) fn downgrade(&self, body: &Body, version: u32) -> Downgrade<OlderProposal> {
+        let layout = Layout::new(version, self.state_version);
+        if layout.is_newest() { Downgrade::Unchanged } else { (self.downgrade)(body, layout) }
     }
 }
 

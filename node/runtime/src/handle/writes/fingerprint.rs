@@ -8,7 +8,8 @@
 //!    known to be older than 0.1.4. Such a member could receive the retry, and would reject it.
 //! 3. The digest of the encoded command, which all releases compute alike.
 //!
-//! A retry may match any of the three, because its first attempt may precede an upgrade.
+//! A retry may match any of the three, in the encoding of any state version, because its first
+//! attempt may precede an upgrade.
 
 use crate::StateMachine;
 use crate::cluster::capabilities::{Capability, Presence};
@@ -21,6 +22,7 @@ use crate::state::envelope::{Body, Dedup, Fingerprint, IdempotencyKey};
 use crate::state::reply::AnyApplied;
 use bytes::Bytes;
 use holm_raft_core::bug;
+use holm_state::codec::Downgrade;
 use holm_state::digest::digest;
 use holm_state::hash::digest_if_unordered;
 use serde::Serialize;
@@ -39,7 +41,7 @@ const SURVEY_WAIT_MAX: Duration = Duration::from_secs(1);
 /// A caller's idempotency key, with the fingerprints that need more than the encoded command.
 pub(crate) struct CallerKey {
     supplied: Option<Fingerprint>,
-    unordered: Option<Fingerprint>,
+    unordered_digest: Option<u64>,
     bytes: Bytes,
 }
 
@@ -78,13 +80,29 @@ impl Handle {
         let Some(bytes) = key else { return Ok(None) };
         check_key(&bytes)?;
 
-        let is_batch = matches!(body, Body::Batch(_));
-        let prefix: &[u8] = if is_batch { BATCH_PREFIX } else { &[] };
-        let derive = |label: &str, hash: &[u8]| digest(&[prefix, label.as_bytes(), hash].concat());
-        let supplied = self.settings.fingerprint.map(|hash| derive("holm supplied ", &hash));
+        let supplied = self.settings.fingerprint.map(|hash| derive(body, "holm supplied ", &hash));
+        Ok(Some(CallerKey { supplied, unordered_digest: digest_if_unordered(command), bytes }))
+    }
+
+    /// Returns the key with the digest of `body`, and any fingerprint that ignores order, as a
+    /// build of the state version `version` computes them.
+    async fn fingerprints_at(
+        &self,
+        version: u32,
+        body: &Body,
+        key: &CallerKey,
+    ) -> Result<(IdempotencyKey, Option<Fingerprint>), Error> {
+        let (mut input, unordered_digest) = match self.machine.downgrade(body, version) {
+            Downgrade::Encoded(older) => (older.body.bytes().clone(), older.unordered_digest),
+            Downgrade::Unchanged | Downgrade::Lossy => (body.bytes().clone(), key.unordered_digest),
+        };
+        if matches!(body, Body::Batch(_)) {
+            input = [BATCH_PREFIX, &input].concat().into();
+        }
+
         let unordered =
-            digest_if_unordered(command).map(|hash| derive("holm unordered ", &hash.to_le_bytes()));
-        Ok(Some(CallerKey { supplied, unordered, bytes }))
+            unordered_digest.map(|hash| derive(body, "holm unordered ", &hash.to_le_bytes()));
+        Ok((self.hashed_key(key.bytes.clone(), &input).await?, unordered))
     }
 
     /// Returns an idempotency key whose fingerprint is the digest of `input`. A large input is
@@ -126,22 +144,11 @@ impl Handle {
         key: CallerKey,
         deadline: &Deadline,
     ) -> Result<AnyApplied, Error> {
-        let CallerKey { supplied, unordered, bytes } = key;
-        let mut input = body.bytes().clone();
-        if matches!(body, Body::Batch(_)) {
-            input = [BATCH_PREFIX, &input].concat().into();
-        }
-
-        let encoded = self.hashed_key(bytes, &input).await?;
-        drop(input);
-        if supplied.is_none() && unordered.is_none() {
-            return self.propose_with_retries(body, Dedup::Keyed(encoded), deadline).await;
-        }
-
+        let (encoded, unordered) = self.fingerprints_at(self.system.version(), &body, &key).await?;
         let dedup = |fingerprint| Dedup::Keyed(IdempotencyKey { fingerprint, ..encoded.clone() });
 
-        let mut preferred = supplied;
-        if preferred.is_none() && !self.has_old_member(deadline).await? {
+        let mut preferred = key.supplied;
+        if preferred.is_none() && unordered.is_some() && !self.has_old_member(deadline).await? {
             preferred = unordered;
         }
         let preferred = preferred.unwrap_or(encoded.fingerprint);
@@ -153,12 +160,14 @@ impl Handle {
         // This member has applied the rejected entry, so it knows the stored fingerprint.
         bug!(EarlierFingerprintRejected => return Err(Error::KeyReused));
         let stored = self.system.retries().fingerprint_of(&encoded.bytes);
-        match stored {
-            Some(stored) if stored == encoded.fingerprint || Some(stored) == unordered => {
-                self.propose_with_retries(body, dedup(stored), deadline).await
+        let stored = stored.ok_or(Error::KeyReused)?;
+        for version in (0..=self.machine.state_version).rev() {
+            let (encoded, unordered) = self.fingerprints_at(version, &body, &key).await?;
+            if stored == encoded.fingerprint || Some(stored) == unordered {
+                return self.propose_with_retries(body, dedup(stored), deadline).await;
             }
-            _ => Err(Error::KeyReused),
         }
+        Err(Error::KeyReused)
     }
 
     /// Returns whether a member is known to compare only the digests of encoded commands. A wrong
@@ -189,6 +198,12 @@ impl Handle {
         self.no_old_member_until_ms.store(until_ms, Ordering::Relaxed);
         Ok(false)
     }
+}
+
+/// Turns the `hash` of a command or a batch into a fingerprint of the kind `label`.
+fn derive(body: &Body, label: &str, hash: &[u8]) -> Fingerprint {
+    let prefix = if matches!(body, Body::Batch(_)) { BATCH_PREFIX } else { &[] };
+    digest(&[prefix, label.as_bytes(), hash].concat())
 }
 
 #[cfg(test)]

@@ -20,10 +20,14 @@ impl Handle {
     /// at most once.
     pub(crate) async fn propose_with_retries(
         &self,
-        body: Body,
+        mut body: Body,
         dedup: Dedup,
         deadline: &Deadline,
     ) -> Result<AnyApplied, Error> {
+        if self.has_later_fields(&body) {
+            body = self.fit_to_version(body, deadline).await?;
+        }
+
         let pending = self.metrics.start_proposal(deadline.started_at);
         let reservation = self.command_budget.reserve(body.bytes().len());
         let reservation = reservation.ok_or(Error::Busy { limit: Limit::WaitingBytes.name() })?;
