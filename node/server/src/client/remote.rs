@@ -1,5 +1,6 @@
 //! [`Remote`], the typed client of an embedder's commands and queries.
 
+mod call;
 #[cfg(test)]
 mod tests;
 mod transport;
@@ -10,12 +11,14 @@ use crate::http::VALUE_BYTES_MAX;
 use crate::tls::{self, FileLabels};
 use crate::web::commands::QUERY_FAILED;
 use bytes::Bytes;
+use call::Call;
 use holm_runtime::cluster::topology::FileError;
 use holm_runtime::handle::remote::{RemoteClient, rejected, state_name};
 use holm_runtime::{Applied, Error, StateMachine};
 use holm_state::{Queryable, codec};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+use std::any::type_name;
 use std::fmt;
 use std::marker::PhantomData;
 use std::path::Path;
@@ -131,10 +134,13 @@ impl<S: StateMachine> Remote<S> {
     /// [`Error::ReplyLost`], it has taken effect. After any other error, it never takes effect.
     pub async fn propose(&self, command: S::Command) -> Result<Applied<S::Reply>, Error> {
         self.check_settings()?;
+        let required_version = S::required_version(&command);
+        let call = Call::new::<S::Command>(&self.transport, S::STATE_VERSION, required_version);
         let command = encode("a command", command)?;
-        let served = self.client.propose(&*self.transport, command, self.timeout).await?;
+        let served = self.client.propose(&call, command, self.timeout).await;
+        let served = served.map_err(|error| error.for_type(type_name::<S::Command>()))?;
 
-        let reply = codec::decode_untrusted(&served.value).map_err(|cause| {
+        let reply = call.decode(&served.value).map_err(|cause| {
             tracing::warn!("a reply can't be decoded: {cause}; use the members' `Reply` type");
             Error::ReplyLost
         })?;
@@ -150,10 +156,12 @@ impl<S: StateMachine> Remote<S> {
         S: Queryable,
     {
         self.check_settings()?;
+        let call = Call::new::<S::Query>(&self.transport, S::STATE_VERSION, 0);
         let query = encode("a query", query)?;
-        let served = self.client.query(&*self.transport, query, self.timeout).await?;
+        let served = self.client.query(&call, query, self.timeout).await;
+        let served = served.map_err(|error| error.for_type(type_name::<S::Query>()))?;
 
-        codec::decode_untrusted(&served.value).map_err(|cause| {
+        call.decode(&served.value).map_err(|cause| {
             let hint = "use the members' `Answer` type";
             rejected(QUERY_FAILED, format!("the answer can't be decoded: {cause}; {hint}"))
         })

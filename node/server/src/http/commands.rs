@@ -8,7 +8,7 @@ use super::guard::{Admitted, Buffered, guarded};
 use super::idempotency::IdempotencyKey;
 use super::input::{BodyInput, Query, read_body};
 use super::{App, Context, Gate, assemble_router, cluster, history};
-use crate::http::headers::CommonHeaders;
+use crate::http::headers::{CommonHeaders, Header};
 use crate::web::commands::{COMMANDS_PATH, QUERIES_PATH, SESSIONS_PATH, query_checksum};
 use crate::web::response::{Problem, json_response};
 use axum::Router;
@@ -22,6 +22,7 @@ use holm_runtime::handle::Handle;
 use holm_runtime::handle::remote::{Served, SessionId, member};
 use holm_runtime::{Node, ProposeOptions, StateMachine};
 use holm_state::Queryable;
+use holm_state::codec::Layout;
 use serde_json::json;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::pin::Pin;
@@ -160,6 +161,19 @@ fn parse_params(app: &App, input: &Input, allowed: &[&str]) -> Result<Query, Pro
     Ok(params)
 }
 
+/// Returns the layout of the client's types. JSON names its fields, so it always has all of them.
+fn client_layout(app: &App, input: &Input, encoding: Encoding) -> Result<Layout, Problem> {
+    let supported = app.node.supported_state_version();
+    let header = input.headers.get(Header::StateVersion).filter(|_| encoding == Encoding::Postcard);
+    let Some(header) = header else { return Ok(Layout::new(supported, supported)) };
+
+    match header.to_str().ok().and_then(|text| text.parse().ok()) {
+        Some(version) if version <= supported => Ok(Layout::new(version, supported)),
+        Some(version) => Err(errors::newer_client(&app.node, version)),
+        None => Err(Problem::bad_request("Holm-State-Version is invalid", "use a whole number")),
+    }
+}
+
 /// Handles `POST /v1/client-sessions`.
 async fn open_session(app: App, input: Input) -> Result<Response, Problem> {
     let params = parse_params(&app, &input, SESSION_PARAMS)?;
@@ -200,7 +214,8 @@ async fn propose<S: StateMachine>(
         return Err(Problem::bad_request(detail, "use only one of them"));
     }
 
-    let command: S::Command = encoding.decode("command", &input.body)?;
+    let layout = client_layout(&app, &input, encoding)?;
+    let command: S::Command = layout.run(|| encoding.decode("command", &input.body))?;
     if !is_allowed(&command) {
         return Err(errors::command_forbidden());
     }
@@ -217,7 +232,7 @@ async fn propose<S: StateMachine>(
     };
 
     let served = result.map_err(errors::from_write)?;
-    encoding.respond("reply", &served).map_err(|cause| errors::reply_lost(&cause))
+    layout.run(|| encoding.respond("reply", &served)).map_err(|cause| errors::reply_lost(&cause))
 }
 
 /// Handles `POST /v1/queries`. `running` has the checksum of the query that the applier runs.
@@ -237,7 +252,8 @@ async fn query<S: StateMachine + Queryable>(
     let encoding = Encoding::parse(&params)?;
     let history = format::history(&params)?;
     let timeout = params.timeout()?;
-    let query: S::Query = encoding.decode("query", &input.body)?;
+    let layout = client_layout(&app, &input, encoding)?;
+    let query: S::Query = layout.run(|| encoding.decode("query", &input.body))?;
 
     // A panic would close the connection, and the client would retry until its timeout.
     let checksum = query_checksum(&input.body);
@@ -251,6 +267,6 @@ async fn query<S: StateMachine + Queryable>(
     let answer = served.value.ok_or_else(|| errors::query_failed("`Queryable::query` panicked"))?;
 
     let served = Served { history: served.history, index: served.index, value: answer };
-    let response = encoding.respond("answer", &served);
+    let response = layout.run(|| encoding.respond("answer", &served));
     app.gate.budget.admit(response.map_err(|cause| errors::query_failed(&cause))?)
 }

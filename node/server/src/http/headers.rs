@@ -4,6 +4,7 @@
 //! `HeaderMap`. A handler of the router that needs another header extracts the whole map.
 
 use super::IDEMPOTENCY_HEADER;
+use crate::web::commands::STATE_VERSION_HEADER;
 use axum::extract::FromRequestParts;
 use axum::http::request::Parts;
 use axum::http::{HeaderMap, HeaderValue};
@@ -26,10 +27,11 @@ pub(crate) enum Header {
     /// The member's web page sends this header. A page of another origin can send it only after a
     /// CORS preflight request, which no member approves.
     HolmPage,
+    StateVersion,
 }
 
 impl Header {
-    const ALL: [Self; 11] = [
+    const ALL: [Self; 12] = [
         Self::Host,
         Self::Authorization,
         Self::IdempotencyKey,
@@ -41,6 +43,7 @@ impl Header {
         Self::Origin,
         Self::SecFetchSite,
         Self::HolmPage,
+        Self::StateVersion,
     ];
 
     /// Returns the common header with this name, in any case.
@@ -61,6 +64,7 @@ impl Header {
             Self::Origin => "origin",
             Self::SecFetchSite => "sec-fetch-site",
             Self::HolmPage => "holm-page",
+            Self::StateVersion => STATE_VERSION_HEADER,
         }
     }
 }

@@ -60,6 +60,11 @@ impl TrialState {
 }
 
 impl Handle {
+    /// Returns the cluster's version, as far as this member has applied it.
+    pub fn applied_state_version(&self) -> u32 {
+        self.system.version()
+    }
+
     /// Returns the state machine's [`STATE_VERSION`](StateMachine::STATE_VERSION).
     pub fn supported_state_version(&self) -> u32 {
         self.machine.state_version

@@ -261,10 +261,8 @@ fn is_final(request: &Request, error: &Error) -> bool {
     match error {
         // Every member must be able to apply a command, but one is enough to answer a query.
         Error::Rejected { code, .. } => request.is_write() && BAD_COMMAND.contains(&code.as_str()),
-        Error::SessionExpired
-        | Error::ReplyLost
-        | Error::NotUpgraded { .. }
-        | Error::TooLarge { .. } => true,
+        Error::NotUpgraded { .. } => request.is_write(),
+        Error::SessionExpired | Error::ReplyLost | Error::TooLarge { .. } => true,
         _ => false,
     }
 }
@@ -286,6 +284,7 @@ fn classify(request: &Request, fault: Fault) -> Failure<Error> {
             let (rank, retries) = match &error {
                 Error::Witness => (Rank::Unsuitable, Retries::Never),
                 Error::Rejected { code, .. } => (rank_of_rejection(code), Retries::Never),
+                Error::NotUpgraded { .. } => (Rank::Rejection, Retries::Never),
                 _ if error.is_retryable() => (Rank::MemberResponse, Retries::UntilTimeout),
                 _ => (Rank::Rejection, Retries::Never),
             };

@@ -5,15 +5,16 @@ use crate::client::{Client, ClientError, ClientRequest, ClientResponse, Endpoint
 use crate::client::{no_response, tls_hint};
 use crate::web::commands::{
     COMMANDS_PATH, NOT_UPGRADED, QUERIES_PATH, QUERY_FAILED, REPLY_LOST, RESPONSE_BYTES_MAX,
-    SESSION_EXPIRED, SESSIONS_PATH, decode_response, query_checksum,
+    SESSION_EXPIRED, SESSIONS_PATH, STATE_VERSION_HEADER, decode_response, query_checksum,
 };
 use crate::web::response::WITNESS_ERROR;
 use axum::http::{Method, StatusCode};
+use bytes::Bytes;
 use holm_runtime::Error;
 use holm_runtime::handle::remote::failover::Attempt;
 use holm_runtime::handle::remote::{
-    Fault, HistoryId, NO_ROUTE, Probing, Request, Sending, Served, SessionPosition, Transport,
-    no_member_available, not_upgraded, rejected,
+    Fault, HistoryId, NO_ROUTE, Request, Served, SessionPosition, no_member_available,
+    not_upgraded, rejected,
 };
 use http_body_util::{BodyExt, Limited};
 use serde::Deserialize;
@@ -30,10 +31,11 @@ pub(super) struct HttpTransport {
 
 /// The fields of the error `not upgraded`.
 #[derive(Deserialize)]
-struct Versions {
+pub(super) struct Versions {
     needed: u32,
-    version: u32,
-    member: u64,
+    pub(super) version: u32,
+    pub(super) member: u64,
+    supported: Option<u32>,
 }
 
 /// The fields of the error for a command beyond `command_bytes_max`.
@@ -43,52 +45,73 @@ struct Sizes {
     bytes_max: usize,
 }
 
-impl Transport for HttpTransport {
-    fn endpoint_count(&self) -> usize {
-        self.endpoints.len()
-    }
+/// A request's body, and the state version for which it is encoded.
+pub(super) struct VersionedBody {
+    pub(super) bytes: Bytes,
+    pub(super) version: u32,
+}
 
-    fn send<'a>(&'a self, request: &'a Request, attempt: Attempt) -> Sending<'a> {
-        Box::pin(self.exchange(request, attempt))
-    }
+/// The reason why an exchange has no result.
+pub(super) enum ExchangeError {
+    /// The member's build is older than the body, and supports only this state version.
+    OlderMember {
+        supported: u32,
+        versions: Versions,
+    },
+    Fault(Fault),
+}
 
-    fn is_running<'a>(&'a self, query: &'a Request, attempt: Attempt) -> Probing<'a> {
-        let endpoint = &self.endpoints[attempt.endpoint];
-        let path = format!("{QUERIES_PATH}?running={}", query_checksum(&query.body()));
-        let probe = ClientRequest { method: Method::POST, ..ClientRequest::get(path) };
-        let client = self.client.for_attempt(endpoint, attempt);
-
-        Box::pin(async move {
-            let response = client.send(endpoint, &probe, attempt.timeout).await;
-            response.is_ok_and(|response| response.status == StatusCode::ACCEPTED)
-        })
+impl<T: Into<Fault>> From<T> for ExchangeError {
+    fn from(fault: T) -> Self {
+        Self::Fault(fault.into())
     }
 }
 
 impl HttpTransport {
-    async fn exchange(&self, request: &Request, attempt: Attempt) -> Result<Served, Fault> {
+    /// Asks the endpoint of `attempt` whether it is running the query with this `body`.
+    pub(super) async fn is_running(&self, body: &[u8], attempt: Attempt) -> bool {
+        let endpoint = &self.endpoints[attempt.endpoint];
+        let path = format!("{QUERIES_PATH}?running={}", query_checksum(body));
+        let probe = ClientRequest { method: Method::POST, ..ClientRequest::get(path) };
+
+        let client = self.client.for_attempt(endpoint, attempt);
+        let response = client.send(endpoint, &probe, attempt.timeout).await;
+        response.is_ok_and(|response| response.status == StatusCode::ACCEPTED)
+    }
+
+    /// Sends `request` once, with `body` in place of its own.
+    pub(super) async fn exchange(
+        &self,
+        request: &Request,
+        body: VersionedBody,
+        attempt: Attempt,
+    ) -> Result<Served, ExchangeError> {
         let endpoint = &self.endpoints[attempt.endpoint];
         let deadline = Instant::now() + attempt.timeout;
 
         let path = self.path(request);
-        let outgoing =
-            ClientRequest { method: Method::POST, path, key: None, body: request.body() };
+        let outgoing = ClientRequest { method: Method::POST, path, key: None, body: body.bytes };
         let outgoing = self.client.build_request(endpoint, &outgoing, attempt.member_timeout);
-        let outgoing = outgoing.map_err(|error| rejected(INVALID_SETTING, describe(&error)))?;
+        let mut outgoing = outgoing.map_err(|error| rejected(INVALID_SETTING, describe(&error)))?;
+        outgoing.headers_mut().insert(STATE_VERSION_HEADER, body.version.into());
 
         let client = self.client.for_attempt(endpoint, attempt);
         let head = client.send_head(endpoint, outgoing, attempt.timeout).await;
         let Head { response, retry_after, stream, .. } =
             head.map_err(|error| connection_fault(request, &error))?;
         let Some(stream) = stream else {
+            if let Some(versions @ Versions { supported: Some(supported), .. }) = response.json() {
+                return Err(ExchangeError::OlderMember { supported, versions });
+            }
+
             return Err(match response_fault(endpoint, &response, retry_after) {
                 // The witness may share its name with members that hold data.
                 Fault::Response { error: Error::Witness, .. }
                     if client.has_several_addresses(endpoint) =>
                 {
-                    Fault::NotSent(format!("{endpoint} is the witness"))
+                    Fault::NotSent(format!("{endpoint} is the witness")).into()
                 }
-                fault => fault,
+                fault => fault.into(),
             });
         };
 
@@ -100,7 +123,9 @@ impl HttpTransport {
         // A proxy may have replaced the response to a command that it has forwarded.
         match decode_response(&body) {
             Some(served) => Ok(served),
-            None if request.is_write() => Err(lost("the response is not a member's".to_owned())),
+            None if request.is_write() => {
+                Err(lost("the response is not a member's".to_owned()).into())
+            }
             None => Err(no_route(endpoint, response.status).into()),
         }
     }
@@ -186,7 +211,7 @@ fn typed_error(code: &str, response: &ClientResponse) -> Option<Error> {
         SESSION_EXPIRED => Some(Error::SessionExpired),
         REPLY_LOST => Some(Error::ReplyLost),
         NOT_UPGRADED => {
-            let Versions { needed, version, member } = response.json::<Versions>()?;
+            let Versions { needed, version, member, .. } = response.json::<Versions>()?;
             Some(not_upgraded(needed, version, member))
         }
         _ if response.status == StatusCode::PAYLOAD_TOO_LARGE => {

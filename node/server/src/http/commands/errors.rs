@@ -4,7 +4,10 @@ use crate::web::commands::{NOT_UPGRADED, QUERY_FAILED, REPLY_LOST, SESSION_EXPIR
 use crate::web::response::Problem;
 use axum::http::StatusCode;
 use holm_runtime::Error;
-use holm_runtime::handle::remote::{OTHER_CLUSTER, OTHER_HISTORY, OTHER_STATE_MACHINE};
+use holm_runtime::handle::Handle;
+use holm_runtime::handle::remote::{
+    OTHER_CLUSTER, OTHER_HISTORY, OTHER_STATE_MACHINE, not_upgraded,
+};
 
 /// Converts the error of a request that is always safe to repeat.
 pub(super) fn from_read(error: Error) -> Problem {
@@ -48,6 +51,12 @@ fn specific(error: &Error) -> Option<Problem> {
         Error::ReplyLost => reply_lost("it is no longer stored"),
         _ => return None,
     })
+}
+
+/// Asks a client of the state version `needed` to encode its request for this member's build.
+pub(super) fn newer_client(node: &Handle, needed: u32) -> Problem {
+    let error = not_upgraded(needed, node.applied_state_version(), node.id());
+    from_read(error).with_field("supported", node.supported_state_version())
 }
 
 /// The status is 500, because a 4xx status promises that nothing was changed.
