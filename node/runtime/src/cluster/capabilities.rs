@@ -39,6 +39,8 @@ pub(crate) enum Capability {
     UnorderedFingerprints,
     /// The member forms a cluster from a staged backup.
     StagedRestores,
+    /// The member opens a session token that names its state version.
+    VersionedTokens,
 }
 
 /// A set of capabilities. Each field is a level that includes all lower ones. The fields are sent

@@ -11,6 +11,7 @@
 //! 0.1.3    2         4          the same │ protocol u8 │ extension u8 │ confirmations
 //!                               │ optional identity │ ignored
 //! 0.1.4    3         4          the same
+//! 0.1.5    4         4          the same
 //! ```
 //!
 //! Since 0.1.4, the response to a status call may end with a trailer:
@@ -46,10 +47,11 @@ const RELEASE_0_1_2: Capabilities = Capabilities {
 };
 const RELEASE_0_1_3: Capabilities = Capabilities { protocol: 2, ..RELEASE_0_1_2 };
 const RELEASE_0_1_4: Capabilities = Capabilities { protocol: 3, ..RELEASE_0_1_3 };
+const RELEASE_0_1_5: Capabilities = Capabilities { protocol: 4, ..RELEASE_0_1_4 };
 
 impl Capabilities {
     /// The capabilities of this build, apart from the application's versions.
-    pub(crate) const CURRENT: Self = Self { extension: Extension::NEWEST as u8, ..RELEASE_0_1_4 };
+    pub(crate) const CURRENT: Self = Self { extension: Extension::NEWEST as u8, ..RELEASE_0_1_5 };
 
     /// Returns the capabilities of every build that has this extension (level of store commands).
     pub(crate) fn from_extension(extension: u8) -> Self {
@@ -82,6 +84,7 @@ impl From<Capability> for Capabilities {
             | Capability::InitialVersion
             | Capability::StagedRestores
             | Capability::UnorderedFingerprints => RELEASE_0_1_4,
+            Capability::VersionedTokens => RELEASE_0_1_5,
         }
     }
 }
@@ -229,7 +232,7 @@ mod tests {
         assert_eq!(decode_report(&of_0_1_4).unwrap().0.writes, Some(writes));
 
         let current = encode_report(&report);
-        assert_eq!(current, [&of_0_1_4[..], &[1, 1, b'x', 0]].concat());
+        assert_eq!(current, [&of_0_1_4[..], &[1, 1, b'x', 0, 0]].concat());
         assert_eq!(decode_report(&current).unwrap().0.reload_error, report.reload_error);
     }
 

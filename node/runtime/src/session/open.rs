@@ -164,7 +164,8 @@ impl<S: StateMachine> Opener<S> {
             // altered token.
             Lookup::Unusable => (Arc::clone(&shared.dummy_key), None),
         };
-        let (metadata, state) = token.open(&key, context).ok_or(OpenFailure::Invalid)?;
+        let (metadata, state) =
+            token.open(&key, context, shared.supported_version).ok_or(OpenFailure::Invalid)?;
         let key_use = key_use.ok_or(OpenFailure::Invalid)?;
 
         // An estimate of the log time (the leader's clock), in milliseconds.

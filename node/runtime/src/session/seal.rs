@@ -17,12 +17,14 @@ use crate::state::system::SharedState;
 use crate::state::system::epochs::{REVOKED_SUBJECTS_MAX, Reply, Subject};
 use crate::state::system::wrapping::{NONCE_BYTES, fill_random};
 use holm_raft_core::bug;
+use holm_state::codec::Layout;
 use holm_state::digest;
 use orion::hazardous::aead::xchacha20poly1305::SecretKey;
 use serde::Serialize;
 use std::fmt;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
+use zeroize::Zeroizing;
 
 /// User sessions that clients store as sealed (encrypted and authenticated) tokens. Any member can
 /// open or replace a token without a network request. Created by [`Node::sessions`].
@@ -64,6 +66,8 @@ pub struct SessionShared {
     /// refusing an altered token.
     pub(crate) dummy_key: Arc<SecretKey>,
     lifetime_s: u32,
+    /// The `STATE_VERSION` of this build.
+    pub(super) supported_version: u32,
     entropy: Arc<dyn Entropy>,
     pub(crate) refused: AtomicU64,
 }
@@ -76,6 +80,17 @@ impl SessionShared {
         let create =
             || Context::new(&self.options.purpose, &self.options.name, self.system.cluster());
         is_final.then(|| self.context.get_or_init(create))
+    }
+
+    /// Returns `version` if a token should name it, because it has added a field to `state`.
+    fn version_to_name(&self, version: u32, state: &impl Serialize) -> Option<u32> {
+        let encode = |version| {
+            let layout = Layout::new(version, self.supported_version);
+            layout.run(|| postcard::to_stdvec(state).map(Zeroizing::new))
+        };
+
+        let is_allowed = self.system.allows_versioned_tokens.load(Ordering::Relaxed);
+        (is_allowed && encode(version) != encode(0)).then_some(version)
     }
 
     /// Hashes a subject's name, such as a user id.
@@ -191,6 +206,7 @@ impl<S: StateMachine> Node<S> {
             dummy_key: Arc::new(dummy_key),
             lifetime_s: u32::try_from(options.life.as_secs()).expect("the lifetime was validated"),
             entropy: Arc::clone(&self.handle.entropy),
+            supported_version: self.handle.supported_state_version(),
             refused: AtomicU64::new(0),
             options,
         };
@@ -318,7 +334,12 @@ impl Sealer {
 
         let mut nonce = [0; NONCE_BYTES];
         fill_random(&*shared.entropy, &mut nonce);
-        let text = token::seal(number, &key, context, metadata, state, nonce)
+
+        // Every member must be able to open the token, so it has the cluster's version.
+        let version = shared.system.version();
+        let named_version = shared.version_to_name(version, state);
+        let text = Layout::new(version, shared.supported_version)
+            .run(|| token::seal(number, &key, context, metadata, state, named_version, nonce))
             .map_err(|error| SealError::Encode(error.to_string()))?;
 
         let bytes = text.len() + shared.cookie.overhead();

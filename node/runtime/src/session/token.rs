@@ -13,16 +13,21 @@
 //! The text is base64url without padding. The tag also authenticates the version and the key
 //! number, as well as the purpose, the cookie's name and the cluster's id, which are not part of
 //! the token. Version 1 was never released and is rejected.
+//!
+//! Version 3 is for a state that has a field with `Since`. Its sealed part begins with the state
+//! version as a varint, because the same bytes may be another state in another version.
 
 use crate::cluster::id::ClusterId;
 use crate::state::system::wrapping::{NONCE_BYTES, TAG_BYTES};
 use base64ct::{Base64UrlUnpadded, Encoding};
+use holm_state::codec::{self, Layout};
 use orion::hazardous::aead::xchacha20poly1305::{Nonce, SecretKey, XChaCha20Poly1305};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use zeroize::Zeroizing;
 
 const VERSION: u8 = 2;
+const VERSION_WITH_STATE_VERSION: u8 = 3;
 /// The maximum length of a key number, which postcard encodes as a varint `u32`.
 const KEY_BYTES_MAX: usize = 5;
 /// The maximum size of a token. Browsers reject longer cookies, attributes included.
@@ -88,9 +93,18 @@ pub(crate) fn seal<T: Serialize>(
     context: &Context,
     metadata: TokenMetadata,
     state: &T,
+    state_version: Option<u32>,
     nonce: [u8; NONCE_BYTES],
 ) -> Result<String, postcard::Error> {
-    let mut bytes = Zeroizing::new(vec![VERSION]);
+    let (version, plaintext) = match state_version {
+        None => (VERSION, postcard::to_stdvec(&(metadata, state))?),
+        Some(named) => {
+            (VERSION_WITH_STATE_VERSION, postcard::to_stdvec(&(named, metadata, state))?)
+        }
+    };
+    let plaintext = Zeroizing::new(plaintext);
+
+    let mut bytes = Zeroizing::new(vec![version]);
     bytes.extend(postcard::to_stdvec(&number)?);
     let header_len = bytes.len();
     bytes.extend(nonce);
@@ -98,7 +112,6 @@ pub(crate) fn seal<T: Serialize>(
 
     // Reserve the full length first, because a reallocation would leave a copy of the plaintext in
     // memory.
-    let plaintext = Zeroizing::new(postcard::to_stdvec(&(metadata, state))?);
     bytes.reserve_exact(plaintext.len() + TAG_BYTES);
     bytes.extend(&plaintext[..]);
 
@@ -152,18 +165,22 @@ impl Token {
         let key_len = header_len - size_of_val(&VERSION);
         let is_canonical = postcard::to_stdvec(&key).ok()?.len() == key_len;
         let is_complete = rest.len() >= NONCE_BYTES + TAG_BYTES && key_len <= KEY_BYTES_MAX;
-        if *version != VERSION || !is_canonical || !is_complete {
+        if !matches!(*version, VERSION | VERSION_WITH_STATE_VERSION)
+            || !is_canonical
+            || !is_complete
+        {
             return None;
         }
         Some(Self { bytes, header_len, key })
     }
 
     /// Decrypts the token. Returns `None` if the token was altered, or sealed with another key or
-    /// context.
+    /// context. `supported` is the `STATE_VERSION` of this build.
     pub(crate) fn open<T: DeserializeOwned>(
         mut self,
         key: &SecretKey,
         context: &Context,
+        supported: u32,
     ) -> Option<(TokenMetadata, T)> {
         let associated_data = context.with_header(&self.bytes[..self.header_len]);
         let (nonce, rest) = self.bytes[self.header_len..].split_at_mut(NONCE_BYTES);
@@ -177,8 +194,13 @@ impl Token {
         tests::count_decrypted(rest.len());
         XChaCha20Poly1305::open(key, &nonce, rest, Some(&associated_data), &mut plaintext).ok()?;
 
-        let (opened, rest) = postcard::take_from_bytes(&plaintext).ok()?;
-        rest.is_empty().then_some(opened)
+        if self.bytes[0] == VERSION {
+            return Layout::new(0, supported).decode(|| codec::decode(&plaintext)).ok();
+        }
+
+        let (version, rest) = postcard::take_from_bytes(&plaintext).ok()?;
+        let layout = (version <= supported).then(|| Layout::new(version, supported))?;
+        layout.run(|| codec::decode(rest)).ok()
     }
 }
 
@@ -191,8 +213,11 @@ pub(crate) fn fuzz_token(text: &str) -> bool {
 
     // The key and the cluster id are arbitrary. A fuzzer cannot forge the authentication tag.
     let key = SecretKey::try_from(&[7; 32][..]).expect("a ChaCha20 key has 32 bytes");
-    let opened = token
-        .open::<Vec<u8>>(&key, &Context::new("fuzz", "fuzz", ClusterId([7; ClusterId::BYTES])));
+    let opened = token.open::<Vec<u8>>(
+        &key,
+        &Context::new("fuzz", "fuzz", ClusterId([7; ClusterId::BYTES])),
+        0,
+    );
     assert_eq!(opened, None);
     true
 }
@@ -256,7 +281,7 @@ mod tests {
         TokenMetadata { issued: 3_600_000, lifetime_s: 43_200, subject: None };
 
     fn seal_state(state: &Vec<u8>) -> String {
-        seal(1, &key(1), &context(), METADATA, state, [7; NONCE_BYTES]).unwrap()
+        seal(1, &key(1), &context(), METADATA, state, None, [7; NONCE_BYTES]).unwrap()
     }
 
     fn open_token(
@@ -264,7 +289,7 @@ mod tests {
         session_key: &SecretKey,
         context: &Context,
     ) -> Option<(TokenMetadata, Vec<u8>)> {
-        Token::parse(text)?.open(session_key, context)
+        Token::parse(text)?.open(session_key, context, 0)
     }
 
     #[test]
@@ -311,22 +336,23 @@ mod tests {
         // Issued after half a year of log time, with a lifetime of one month.
         let metadata = TokenMetadata { issued: 15_768_000_000, lifetime_s: 2_592_000, subject };
         let (state, nonce) = (vec![1_u8; 512], [7; NONCE_BYTES]);
-        let text = seal(100, &key(1), &context(), metadata, &state, nonce).unwrap();
+        let text = seal(100, &key(1), &context(), metadata, &state, None, nonce).unwrap();
         assert!(text.len() <= 770, "{}", text.len());
         assert!(seal_state(&state).len() <= 760, "{}", seal_state(&state).len());
     }
 
     #[test]
     fn empty_state_round_trips() {
-        let text = seal(1, &key(1), &context(), METADATA, &(), [7; NONCE_BYTES]).unwrap();
-        let opened = Token::parse(&text).unwrap().open::<()>(&key(1), &context());
+        let text = seal(1, &key(1), &context(), METADATA, &(), None, [7; NONCE_BYTES]).unwrap();
+        let opened = Token::parse(&text).unwrap().open::<()>(&key(1), &context(), 0);
         assert_eq!(opened, Some((METADATA, ())));
     }
 
     #[test]
     fn trailing_plaintext_is_rejected() {
-        let text = seal(1, &key(1), &context(), METADATA, &(7_u8, 8_u8), [7; NONCE_BYTES]).unwrap();
-        let prefix = Token::parse(&text).unwrap().open::<u8>(&key(1), &context());
+        let text =
+            seal(1, &key(1), &context(), METADATA, &(7_u8, 8_u8), None, [7; NONCE_BYTES]).unwrap();
+        let prefix = Token::parse(&text).unwrap().open::<u8>(&key(1), &context(), 0);
         assert_eq!(prefix, None);
     }
 

@@ -16,6 +16,7 @@ use crate::storage::capabilities;
 use crate::storage::member_files::Update;
 use holm_raft_core::{NodeId, Outbound, bug};
 use std::collections::BTreeSet;
+use std::sync::atomic::Ordering;
 
 /// The bit in a call number that marks a query. The lower bits are the time at which it was sent,
 /// so a query needs no timeout, and a response counts however slow the link is.
@@ -43,6 +44,7 @@ impl Negotiation {
     /// and saves the voters' capabilities if they have changed.
     pub(crate) fn advance(&mut self, cx: &mut Context) {
         send_queries(cx);
+        choose_token_format(cx);
 
         let is_upgraded =
             |id: &NodeId| cx.capabilities.of_peer(*id).is_some_and(|peer| is_sufficient(cx, peer));
@@ -96,6 +98,20 @@ impl Negotiation {
         }
         false
     }
+}
+
+/// Lets session tokens name their state version, unless a member would refuse them.
+fn choose_token_format(cx: &Context) {
+    if cx.capabilities.own.version == 0 {
+        return;
+    }
+
+    let configuration = cx.raft.configuration();
+    let ids = configuration.members().map(|(member, _)| member.id);
+    let peers = ids.filter(|id| *id != cx.me && !configuration.is_witness(*id));
+    let mut builds = peers.filter_map(|id| cx.capabilities.last_confirmed(id));
+    let is_allowed = builds.all(|build| build.includes(Capability::VersionedTokens));
+    cx.system.allows_versioned_tokens.store(is_allowed, Ordering::Relaxed);
 }
 
 /// Whether this member may form a cluster whose initial state version depends on its peers.

@@ -72,6 +72,8 @@ pub struct SharedState {
     pub(crate) slow_step_ms_max: AtomicU64,
     /// Whether the state may still lack a new cluster's initial version.
     pub(crate) awaits_initial_version: AtomicBool,
+    /// Whether no member is known to refuse a session token that names its state version.
+    pub(crate) allows_versioned_tokens: AtomicBool,
     /// Whether the application keeps its state in a database. Set while the member opens.
     pub(crate) has_database: AtomicBool,
     /// The access rules of this member's HTTP API, if the member serves one.
@@ -121,6 +123,7 @@ impl SharedState {
             retries: Mutex::default(),
             app_expiry_ms: AtomicU64::new(NO_EXPIRY_MS),
             last_write: AtomicU64::new(0),
+            allows_versioned_tokens: AtomicBool::new(false),
             changed: Notify::new(),
             status_changed: Notify::new(),
             clock,
