@@ -315,9 +315,9 @@ impl Driver {
         self.cx.publish_first_epoch();
         self.startup.observe_core(&self.cx);
 
-        // A new database gets no entries until it was compared with the cluster's initial state.
+        // A new state gets no entries until it was compared with the cluster's initial state.
         let is_forming = self.startup.lifecycle.phase().is_bootstrapping();
-        if self.machine.identity.check_new_database(
+        if self.machine.identity.check_initial_state(
             &self.cx,
             is_forming,
             &mut self.machine.applier,

@@ -10,6 +10,7 @@ pub(crate) mod export;
 pub(crate) mod identity;
 pub mod import;
 pub mod index_jump;
+pub(crate) mod initial_state;
 pub(crate) mod initial_version;
 pub(crate) mod island;
 pub(crate) mod known_cluster;

@@ -410,6 +410,10 @@ holm_raft_core::mutations! {
     OtherProgramAccepted,
     /// The log is applied to a new database that already has data.
     ExistingDataAccepted,
+    /// A restart applies the log to the initial state of the new build.
+    EditedInitialStateUsed,
+    /// A new member applies the log to its own initial state in memory.
+    InitialStateNotCompared,
     /// A new database that can't be compared is replaced without a copy.
     ExistingDataNotCopied,
     /// An import omits the version of its data.

@@ -73,7 +73,7 @@ impl<E> Default for Outbox<E> {
 
 impl<E> Outbox<E> {
     /// Creates an outbox that retains `capacity` events, but at least one. The capacity is
-    /// replicated state, so all members must start with the same.
+    /// replicated state, so an existing cluster keeps its own.
     #[must_use]
     pub fn with_capacity(capacity: usize) -> Self {
         Self {

@@ -149,6 +149,8 @@ pub(super) struct Cluster<'a> {
     log: Vec<(Position, Payload)>,
     last: Position,
     version: u32,
+    /// The hash and a copy of the state in memory that the cluster began with.
+    initial: Option<(u64, bytes::Bytes)>,
     /// The first result of the command at each index, and the member that produced it.
     replies: BTreeMap<Index, (u64, Applied<Vec<u8>>)>,
     /// The states that members had at each index.
@@ -184,6 +186,7 @@ impl<'a> Cluster<'a> {
             log: Vec::new(),
             last: Position::default(),
             version: 0,
+            initial: None,
             replies: BTreeMap::new(),
             states: BTreeMap::new(),
             // A placeholder: each step reseeds the generator.
@@ -497,7 +500,10 @@ impl<'a> Cluster<'a> {
             snapshot: member.snapshot.as_ref(),
         };
         let opened = self.builds[member.build].open(start);
-        let (replica, stored) = opened.map_err(|error| stopped(member.id, &error))?;
+        let (mut replica, stored) = opened.map_err(|error| stopped(member.id, &error))?;
+        if member.snapshot.is_none() && self.builds.len() > 1 {
+            replica.share_initial(&mut self.initial).map_err(|error| stopped(member.id, &error))?;
+        }
 
         member.applied = member.snapshot.as_ref().map_or_else(Position::default, |(_, at)| *at);
         member.replica = Some(replica);

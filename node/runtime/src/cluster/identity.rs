@@ -1,5 +1,5 @@
-//! What members compare before they share a log: their state machines, and the contents of their
-//! databases before the first entry. The fields are sent and stored in this order.
+//! What members compare before they share a log: their state machines, and their states
+//! before the first entry. The fields are sent and stored in this order.
 
 use holm_raft_core::bug;
 use holm_state::machine::STORE_NAME;
@@ -9,7 +9,7 @@ use std::fmt;
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Identity {
     pub(crate) machine: MachineName,
-    /// The contents of a new database, to which the log applies. `None` if they are unknown.
+    /// The state to which the log applies. `None` if it is unknown.
     pub(crate) initial: Option<Contents>,
     /// Whether the member has applied the cluster's log with this state machine.
     pub(crate) is_established: bool,
@@ -43,7 +43,7 @@ impl fmt::Display for MachineName {
     }
 }
 
-/// A summary of a database that has no receipts.
+/// A summary of an initial state: one in memory, or a database that has no receipts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Contents {
     pub(crate) hash: u64,
@@ -69,6 +69,11 @@ impl Contents {
     pub(crate) const UNHASHABLE: Self = Self { hash: u64::MAX, size: 0, version: u32::MAX };
     /// The highest `size` that a single hashed value can have.
     const VALUE_SIZE_MAX: u64 = 2;
+
+    /// Summarizes a state in memory, of which only the hash is compared.
+    pub(crate) const fn in_memory(hash: u64) -> Self {
+        Self { hash, size: 0, version: 0 }
+    }
 
     /// Compares a new database with the cluster's `initial` state, if that is known.
     pub(crate) fn compare(self, initial: Option<Self>) -> Comparison {

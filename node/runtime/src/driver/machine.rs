@@ -4,6 +4,7 @@ pub(crate) mod applier;
 pub(crate) mod clock_entries;
 pub(crate) mod export;
 pub(crate) mod identity;
+pub(crate) mod initial_state;
 pub(crate) mod snapshots;
 mod space_monitor;
 pub(crate) mod state_monitor;

@@ -17,6 +17,7 @@ use super::log::writer::LogWriter;
 use super::machine::Machine;
 use super::machine::applier::{ApplierHandle, Hold, StateKind};
 use super::machine::identity::{History, IdentityCheck};
+use super::machine::initial_state::StoredCopy;
 use super::machine::snapshots::SnapshotManager;
 use super::peers::Peers;
 use super::peers::access::PeerAccess;
@@ -362,14 +363,28 @@ async fn open_replica(
 
     let is_alone = is_only_data_member(me, raft.configuration());
 
+    let state = files.initial_state.clone();
     let open = move || {
+        let copy = StoredCopy { disk: &*home.disk, me, state };
         let snapshot = snapshot.as_ref();
-        let (identity, hold) =
-            IdentityCheck::open(&mut *replica, &home.disk, recorded, history, snapshot, policy)?;
+        let (identity, hold) = IdentityCheck::open(
+            &mut *replica,
+            &home.disk,
+            recorded,
+            history,
+            copy,
+            snapshot,
+            policy,
+        )?;
+        let is_database = identity.own.machine.is_database;
+        if hold == Some(Hold::Lost) && is_alone && !is_database {
+            let problem = "the log applies to another initial state than this build's";
+            return Err(ReplicaError::Mismatch(format!("{problem}; pass the original one")));
+        }
 
         // A hold is a reason why the database must not get any data yet.
         let mut result = replica.open(home, snapshot.filter(|_| hold.is_none()));
-        if result.is_ok() && hold == Some(Hold::Lost) {
+        if result.is_ok() && is_database && hold == Some(Hold::Lost) {
             result =
                 Err(ReplicaError::Lost("the database lacks the cluster's initial data".into()));
         }

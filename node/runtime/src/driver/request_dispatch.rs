@@ -119,8 +119,13 @@ impl Driver {
         // Watches have their own limit. Callers retry after `Refused`, as they do without a leader.
         let is_busy = !matches!(request, DriverRequest::Watch(_))
             && self.requests.is_at_capacity(&mut self.cx, &self.machine.applier);
+
+        // A fetched copy of the state would cover the command, and so lose its reply.
+        let awaits_copy = matches!(request, DriverRequest::Propose(_))
+            && self.machine.applier.has_other_initial_state();
         match self.startup.lifecycle.handling(kind) {
             _ if is_busy => request.fail(RequestError::Busy),
+            _ if awaits_copy => request.fail(RequestError::Refused),
             Handling::Refuse => request.fail(RequestError::Refused),
             Handling::Defer => self.requests.deferred.push(request),
             Handling::Handle => return Some(request),

@@ -277,8 +277,8 @@ impl<S: StateMachine> NodeBuilder<S> {
         self.options.startup_status.subscribe()
     }
 
-    /// Starts the member. `state` is the initial state, and is replaced if the storage contains a
-    /// snapshot. Returns once the storage is recovered and the member is listening. The member may
+    /// Starts the member. `state` is the initial state of a new cluster, and an existing one keeps
+    /// its own. Returns once the storage is recovered and the member is listening. The member may
     /// not have contacted its peers yet.
     ///
     /// A corrupt log is repaired. If only other members have intact copies of the corrupt entries,

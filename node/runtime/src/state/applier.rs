@@ -18,6 +18,7 @@ use crate::state::replica::database::Home;
 use crate::state::replica::frozen::EncodeFn;
 use crate::state::replica::{Replica, ReplicaError};
 use crate::state::reply::{ProposalResult, Proposer, ReadAttempt, Watcher};
+use bytes::Bytes;
 use holm_raft_core::limit::{self, Limit};
 use holm_raft_core::{EntryId, Index, LogTime, SnapshotMeta, bug};
 use holm_state::machine::Position;
@@ -151,6 +152,16 @@ pub(crate) trait AnyReplica: Send {
         Ok(())
     }
 
+    /// See [`Replica::copy_initial`].
+    fn copy_initial(&self) -> Result<Option<Bytes>, ReplicaError> {
+        Ok(None)
+    }
+
+    /// See [`Replica::replace_initial`].
+    fn replace_initial(&mut self, _: &[u8]) -> Result<(), String> {
+        Ok(())
+    }
+
     /// See [`Replica::open`].
     fn open(
         &mut self,
@@ -170,6 +181,14 @@ impl<S: StateMachine> AnyReplica for Replica<S> {
 
     fn preserve(&mut self, disk: &Arc<dyn Disk>, contents: Contents) -> Result<(), ReplicaError> {
         Self::preserve(self, disk, contents)
+    }
+
+    fn copy_initial(&self) -> Result<Option<Bytes>, ReplicaError> {
+        Self::copy_initial(self)
+    }
+
+    fn replace_initial(&mut self, copy: &[u8]) -> Result<(), String> {
+        Self::replace_initial(self, copy)
     }
 
     fn open(

@@ -10,6 +10,7 @@ pub(crate) mod frozen;
 #[doc(hidden)]
 pub mod harness;
 mod initial;
+mod initial_memory;
 #[cfg(test)]
 mod tests;
 

@@ -2,7 +2,6 @@
 
 use crate::cluster::control::FetchRequest;
 use crate::state::applier::StateCopy;
-use crate::state::replica::frozen::Encoded;
 use crate::state::views::JobControl;
 use bytes::Bytes;
 use holm_raft_core::{Chunk, EntryId, Index, SnapshotId, SnapshotMeta, Term};
@@ -24,10 +23,10 @@ impl Export {
         StateCopy { meta, encode }: StateCopy,
         control: &JobControl,
     ) -> Result<Self, String> {
-        // A database is never buffered in memory, hence the buffer size of 0.
-        let encoded = encode(0, control).map_err(|error| error.to_string())?;
+        // The limit concerns only a state in memory. A database goes to temporary files.
+        let encoded = encode(u64::MAX, control).map_err(|error| error.to_string())?;
         let length = encoded.len();
-        let Encoded::Spooled(parts) = encoded else { unreachable!("a database is spooled") };
+        let parts = encoded.into_parts();
         let id = SnapshotId { last: meta.last, length, checksum: checksum(&parts) };
         Ok(Self { meta, id, parts })
     }

@@ -5,6 +5,7 @@
 
 use super::alarm::Alarm;
 use super::endorsements::{self, EndorsementRecord};
+use super::initial_state::{self, InitialState};
 use super::promise::PromiseRecord;
 use super::staged_files::{self, Progress};
 use super::{capabilities, identity, initial_version, known_cluster, record_file, witness};
@@ -28,6 +29,7 @@ pub(crate) struct MemberFiles {
     pub(crate) identity: Option<Identity>,
     pub(crate) capabilities: Vec<AgedConfirmation>,
     pub(crate) endorsements: EndorsementRecord,
+    pub(crate) initial_state: Option<InitialState>,
     pub(crate) initial_version: Option<u32>,
     pub(crate) isolation: Isolation,
     pub(crate) origin: Option<Origin>,
@@ -63,6 +65,7 @@ impl MemberFiles {
             identity: identity::decode(&read(identity::FILE)?),
             capabilities: capabilities::decode(&read(capabilities::FILE)?),
             endorsements: EndorsementRecord::decode(&read(endorsements::FILE_NAME)?),
+            initial_state: InitialState::decode(&read(initial_state::FILE)?),
             initial_version: initial_version::decode(&read(initial_version::FILE)?),
             isolation: postcard::from_bytes(&read(ISOLATION)?).unwrap_or_default(),
             origin: staged_files::decode_origin(&read(staged_files::ORIGIN)?),

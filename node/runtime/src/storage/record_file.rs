@@ -77,6 +77,13 @@ pub(crate) fn save(disk: &dyn Disk, name: &str, me: MemberId, body: &[u8]) -> io
     disk.sync_directory()
 }
 
+/// Durably removes the file, and the body of an interrupted save.
+pub(crate) fn remove(disk: &dyn Disk, name: &str) -> io::Result<()> {
+    remove_if_present(disk, name)?;
+    remove_if_present(disk, &temporary_name(name))?;
+    disk.sync_directory()
+}
+
 pub(crate) fn remove_if_present(disk: &dyn Disk, name: &str) -> io::Result<()> {
     match disk.remove(name) {
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),

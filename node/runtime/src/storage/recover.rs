@@ -13,6 +13,7 @@
 mod survey;
 
 use super::alarm::Alarm;
+use super::member_files::MemberFiles;
 use super::record_file::remove_if_present;
 use crate::cluster::member_info::{MemberInfo, epoch_of, mark_witness, next_epoch};
 use crate::config::environment::Environment;
@@ -470,12 +471,17 @@ impl Survivor {
             return Ok(None);
         }
 
-        let survivor = match open_or_create(config, env) {
+        let mut survivor = match open_or_create(config, env) {
             Err(OpenError::Log(error)) if is_corruption(&error) => {
                 Self::from_corrupt(config, Diagnosis::analyze(config, env, error)?)?
             }
             storage => Self::from_intact(config, storage?)?,
         };
+
+        // The other members may run a build with another initial state.
+        if let Some(initial) = MemberFiles::load(&*env.disk, survivor.me)?.initial_state {
+            survivor.state.set_missing_base(initial.snapshot);
+        }
         Ok(Some(survivor).filter(|survivor| !survivor.configuration.is_empty()))
     }
 

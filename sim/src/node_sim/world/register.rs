@@ -131,6 +131,16 @@ impl Register {
         Self { values: [(EXISTING_REGISTER, value)].into(), version: 1, ..self }
     }
 
+    /// Changes an initial state in memory, as a later release of a service might. Half of the seeds
+    /// do so once the cluster has applied a command.
+    pub(crate) fn edited(mut self) -> Self {
+        let has_history = Hashes::with(|Hashes(hashes)| hashes.len() > 1);
+        if has_history && self.connection.is_none() && setting(|it| it.seed.is_multiple_of(2)) {
+            self.mix(1);
+        }
+        self
+    }
+
     /// Returns whether the state has the data that a simulated operator put there by mistake.
     pub(crate) fn is_unexplained(&self) -> bool {
         self.values.get(&EXISTING_REGISTER) == Some(&UNEXPLAINED)
@@ -330,7 +340,10 @@ impl StateMachine for Register {
     }
 
     fn restore(snapshot: Self) -> Self {
-        snapshot.check_hash();
+        // Initial states may differ, as long as no command is applied to the wrong one.
+        if snapshot.applied > 0 {
+            snapshot.check_hash();
+        }
         snapshot
     }
 

@@ -42,12 +42,12 @@ pub(crate) enum StateKind {
     Database,
 }
 
-/// The reason why a database gets no entries.
+/// The reason why a state gets no entries.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Hold {
-    /// The database is new, and was not yet compared with the cluster's initial state.
+    /// The state is new, and was not yet compared with the cluster's initial state.
     Unchecked,
-    /// The database must load a full snapshot first.
+    /// The state must load a full snapshot first.
     Lost,
 }
 
@@ -177,6 +177,11 @@ impl ApplierHandle {
     /// Requests a copy of a new database, whose contents may exist nowhere else.
     pub(crate) fn preserve(&self, contents: Contents) {
         self.send(Work::Preserve(contents));
+    }
+
+    /// Whether a state in memory waits for a copy, because the cluster began with another one.
+    pub(crate) fn has_other_initial_state(&self) -> bool {
+        self.state_kind == StateKind::Memory && self.is_database_lost()
     }
 
     pub(crate) fn is_database_lost(&self) -> bool {

@@ -5,6 +5,7 @@
 //! A program that was started by mistake therefore gets no votes, and finds no leader to write to.
 
 use super::applier::{ApplierHandle, Hold};
+use super::initial_state::{StoredCopy, UncheckedState, log_difference};
 use crate::cluster::identity::{Comparison, Contents, Identity};
 use crate::config::Config;
 use crate::config::stop::Stop;
@@ -54,6 +55,8 @@ pub(crate) struct IdentityCheck {
     pub(crate) own: Identity,
     /// The contents of a new database, until they are compared with the cluster's initial state.
     unchecked: Option<Contents>,
+    /// The same for a state in memory.
+    unchecked_memory: Option<UncheckedState>,
     policy: UnknownDatabase,
     /// Whether `own` differs from the record on disk.
     needs_save: bool,
@@ -73,6 +76,7 @@ impl IdentityCheck {
         disk: &Arc<dyn Disk>,
         mut recorded: Option<Identity>,
         history: History,
+        mut copy: StoredCopy<'_>,
         snapshot: Option<&Snapshot>,
         policy: UnknownDatabase,
     ) -> Result<(Self, Option<Hold>), ReplicaError> {
@@ -89,10 +93,13 @@ impl IdentityCheck {
             )));
         }
         let is_unclaimed = recorded.is_none() && history != History::Bound;
+        if is_unclaimed {
+            copy.discard()?;
+        }
 
         // A member that has applied the cluster's log (is established) keeps its recorded initial
         // state, whatever the database contains now.
-        let new_database = own.initial;
+        let given = own.initial;
         let initial = recorded.as_ref().and_then(|recorded| recorded.initial);
         let mut needs_save = false;
         if let Some(Identity { machine, is_established: true, .. }) = recorded {
@@ -105,14 +112,53 @@ impl IdentityCheck {
         let mut check = Self {
             own,
             unchecked: None,
+            unchecked_memory: None,
             policy,
             needs_save,
             has_recorded_founder: false,
             is_unclaimed,
         };
-        let Some(contents) = new_database else { return Ok((check, None)) };
-        let hold = check.check_against_record(replica, disk, contents, initial, snapshot)?;
+        let Some(contents) = given else { return Ok((check, None)) };
+        let hold = if check.own.machine.is_database {
+            check.check_against_record(replica, disk, contents, initial, snapshot)?
+        } else {
+            check.check_memory(replica, &copy, contents, initial, history, snapshot)?
+        };
         Ok((check, hold))
+    }
+
+    /// Like [`check_against_record`](Self::check_against_record), for the `given` state in memory.
+    fn check_memory(
+        &mut self,
+        replica: &mut dyn AnyReplica,
+        copy: &StoredCopy<'_>,
+        given: Contents,
+        initial: Option<Contents>,
+        history: History,
+        snapshot: Option<&Snapshot>,
+    ) -> Result<Option<Hold>, ReplicaError> {
+        // Releases before 0.1.5 have recorded no hash.
+        self.needs_save |= self.own.is_established && initial.is_none();
+        if snapshot.is_some_and(|snapshot| uncompressed_bytes(&snapshot.data) > 0) {
+            let stored = copy.state.as_ref().map(|state| Contents::in_memory(state.hash));
+            self.own.initial = initial.or(stored).or(Some(given));
+            return Ok(None);
+        }
+
+        let expected = initial.filter(|_| self.own.is_established).map(|initial| initial.hash);
+        let hash = copy.reconcile(replica, given.hash, expected)?;
+        if expected.is_some_and(|expected| expected != hash) {
+            log_difference();
+            return Ok(Some(Hold::Lost));
+        }
+        self.own.initial = Some(Contents::in_memory(hash));
+
+        let has_only_matching_entries = history == History::Bound && initial.is_none();
+        if self.own.is_established || snapshot.is_some() || has_only_matching_entries {
+            return Ok(None);
+        }
+        self.unchecked_memory = Some(UncheckedState::new(hash));
+        Ok(Some(Hold::Unchecked))
     }
 
     /// Compares the `contents` of a new database with `initial`, the cluster's initial state as the
@@ -128,7 +174,7 @@ impl IdentityCheck {
         let comparison = contents.compare(initial);
         let hold = self.hold_for(comparison).map_err(ReplicaError::Mismatch)?;
 
-        // If the storage is inconclusive, `check_new_database` compares with the leader later.
+        // If the storage is inconclusive, `check_initial_state` compares with the leader later.
         let is_decided =
             hold.is_some() || (self.own.is_established && comparison == Comparison::Same);
         if !is_decided && snapshot.is_none() {
@@ -195,7 +241,9 @@ impl IdentityCheck {
             || cx.capabilities.of_peer(peer.node).is_some()
             || cx.is_witness
             || cx.raft.configuration().is_witness(peer);
-        is_checked && cx.capabilities.other_state_machine(peer.node).is_none()
+        is_checked
+            && cx.capabilities.other_state_machine(peer.node).is_none()
+            && self.unchecked_memory.as_ref().is_none_or(|state| state.admits(cx, peer.node))
     }
 
     /// If this forming member has a new database, saves a summary of that database's
@@ -236,15 +284,19 @@ impl IdentityCheck {
             && !matches!(comparison, Some(Comparison::Smaller | Comparison::Unexplained))
     }
 
-    /// Compares a new database with the data that the cluster started with, as soon as a leader is
-    /// known. The database is then used, replaced, or refused with an error. Returns `true` only
+    /// Compares a new state with the data that the cluster started with, as soon as a leader is
+    /// known. The state is then used, replaced, or refused with an error. Returns `true` only
     /// from the call that makes this decision.
-    pub(crate) fn check_new_database(
+    pub(crate) fn check_initial_state(
         &mut self,
         cx: &Context,
         is_forming: bool,
         applier: &mut ApplierHandle,
     ) -> Result<bool, Stop> {
+        if self.unchecked_memory.take_if(|state| state.decide(cx, &mut self.own, applier)).is_some()
+        {
+            return Ok(true);
+        }
         let Some(contents) = self.unchecked else { return Ok(false) };
 
         // An established peer has applied the cluster's log, so it knows the initial state.
@@ -291,6 +343,7 @@ impl IdentityCheck {
 
     /// Keeps a copy of a database that the leader's snapshot replaces before it could be compared.
     pub(crate) fn before_install(&mut self, applier: &ApplierHandle) {
+        self.unchecked_memory = None;
         if let Some(contents) = self.unchecked.take() {
             applier.preserve(contents);
         }

@@ -70,8 +70,10 @@ pub(crate) struct SnapshotManager {
     outgoing: BTreeMap<NodeId, OutgoingSnapshot>,
     /// The callers that wait for a snapshot, each with the index that the snapshot must reach.
     requests: Vec<(Index, SnapshotReply)>,
-    /// Set if the state is in a database, whose snapshots on this disk are usually checkpoints.
+    /// Copies the state for other members. A state in memory needs it only once one fetches a copy.
     pub(crate) exporter: Option<Exporter>,
+    /// The snapshots of a database on this disk are usually checkpoints.
+    has_database: bool,
     /// The full snapshot that was fetched for a lost database, until it is saved.
     pub(crate) fetched: Option<(EntryId, Vec<Bytes>)>,
     /// The term and the chunk size of each offer that waits for an export.
@@ -169,6 +171,7 @@ impl SnapshotManager {
             outgoing: BTreeMap::new(),
             requests: Vec::new(),
             exporter: (state_kind == StateKind::Database).then(Exporter::default),
+            has_database: state_kind == StateKind::Database,
             fetched: None,
             deferred_offers: BTreeMap::new(),
             retains_image: false,
@@ -225,7 +228,7 @@ impl SnapshotManager {
         }
 
         // The snapshot files of a database usually omit its data, so a separate copy is exported.
-        let source = match &mut self.exporter {
+        let source = match self.exporter.as_mut().filter(|_| self.has_database) {
             Some(exporter) => Source::Export(exporter.get_or_request(cx, to)?),
             None => {
                 Source::File(self.newest.clone().expect("the log is compacted behind a snapshot"))
@@ -248,8 +251,7 @@ impl SnapshotManager {
     /// Whether the newest snapshot holds a whole database (an image), and should give way to one
     /// with only Holm's own state (a checkpoint).
     fn newest_has_image(&self) -> bool {
-        self.exporter.is_some()
-            && self.newest.as_ref().is_some_and(|newest| !is_checkpoint(&newest.data))
+        self.has_database && self.newest.as_ref().is_some_and(|newest| !is_checkpoint(&newest.data))
     }
 
     /// Returns the size of the newest snapshot, or 0 for an image, which is soon replaced.
@@ -414,7 +416,11 @@ impl SnapshotManager {
         let index_min = Index(request.index_min);
         let has_state =
             applier.sent() >= index_min.max(applier.read_floor()) && !cx.raft.has_diverged();
-        let exporter = self.exporter.as_mut().filter(|_| has_state).ok_or(CallError::Unserved)?;
+        if !has_state {
+            return Err(CallError::Unserved);
+        }
+
+        let exporter = self.exporter.get_or_insert_default();
 
         let export = exporter.get_for_fetch(cx, to, index_min)?;
         let response = encode_chunk(&export, request);
@@ -745,10 +751,10 @@ impl SnapshotManager {
         self.on_verified(cx, result);
     }
 
-    /// If the state is in a database, ends all transfers and drops their export with `discard`.
+    /// Ends the transfers of an export, and drops it with `discard`.
     fn discard_export(&mut self, cx: &Context, discard: fn(&mut Exporter, &Context)) {
         if let Some(exporter) = &mut self.exporter {
-            self.outgoing.clear();
+            self.outgoing.retain(|_, outgoing| matches!(outgoing.source, Source::File(_)));
             discard(exporter, cx);
         }
     }

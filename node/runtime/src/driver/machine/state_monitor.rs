@@ -24,6 +24,7 @@ pub(crate) struct StateMonitor {
     idle_at: u64,
     stalled_at: u64,
     transfer_at: u64,
+    awaits_copy_since: Option<u64>,
 }
 
 impl StateMonitor {
@@ -108,7 +109,11 @@ impl StateMonitor {
         // finished command ended it, a very slow leader would keep leading.
         let is_stalled = self.stalled_at > self.idle_at && elapsed_ms(self.stalled_at) <= STALL_MS;
 
-        if applier.is_database_lost() {
+        if applier.has_other_initial_state() {
+            // The copy usually arrives before any caller's timeout.
+            let since = *self.awaits_copy_since.get_or_insert(cx.ticks());
+            (elapsed_ms(since) >= STALL_MS).then_some(StateProblem::Loading)
+        } else if applier.is_database_lost() {
             Some(StateProblem::DatabaseLost)
         } else if applier.is_loading() && (is_stalled || cx.problem.is_some()) {
             Some(StateProblem::Loading)

@@ -83,6 +83,13 @@ impl EpochStart {
         Self { base, base_rest: None, commands }
     }
 
+    /// Makes the encoded `initial` state the base, unless there is one.
+    pub(crate) fn set_missing_base(&mut self, initial: Bytes) {
+        if self.base.data.is_empty() {
+            self.base.data = initial;
+        }
+    }
+
     /// Extends the base by `length` bytes, which `write` produces while the snapshot is written.
     pub(crate) fn with_base_rest(self, length: u64, write: WriteRest) -> Self {
         Self { base_rest: Some((length, write)), ..self }

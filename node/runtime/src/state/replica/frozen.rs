@@ -329,6 +329,14 @@ impl Encoded {
         }
     }
 
+    /// Like [`into_bytes`](Self::into_bytes), but leaves temporary files on the disk.
+    pub(crate) fn into_parts(self) -> Vec<Bytes> {
+        match self {
+            Self::Spooled(parts) => parts,
+            encoded => vec![encoded.into_bytes()],
+        }
+    }
+
     /// Returns the bytes of a state that was encoded without a memory limit. Panics for a deferred
     /// encoding.
     pub(crate) fn into_bytes(self) -> Bytes {

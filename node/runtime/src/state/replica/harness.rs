@@ -85,6 +85,9 @@ pub trait AnyHarness {
         payload: &Payload,
     ) -> Result<Option<Applied<Vec<u8>>>, String>;
 
+    /// Makes a new state in memory equal to the `original` hash and copy, or else records those.
+    fn share_initial(&mut self, original: &mut Option<(u64, Bytes)>) -> Result<(), String>;
+
     /// Ends a batch at the entry `last`.
     fn end_batch(&mut self, last: Position) -> Result<(), String>;
 
@@ -132,6 +135,21 @@ impl<S: StateMachine> AnyHarness for Harness<S> {
             }
             _ => Ok(None),
         }
+    }
+
+    fn share_initial(&mut self, original: &mut Option<(u64, Bytes)>) -> Result<(), String> {
+        if self.0.is_durable() {
+            return Ok(());
+        }
+
+        let own = self.0.hash_initial().hash;
+        match original {
+            // A member also continues if it can't decode the copy.
+            Some((hash, copy)) if *hash != own => self.0.replace_initial(copy).unwrap_or_default(),
+            Some(_) => {}
+            None => *original = self.strictly(|it| it.copy_initial())?.map(|copy| (own, copy)),
+        }
+        Ok(())
     }
 
     fn end_batch(&mut self, last: Position) -> Result<(), String> {

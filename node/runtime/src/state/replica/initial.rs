@@ -1,7 +1,6 @@
 //! The state before the first entry: identifying it, keeping a copy of it, and importing it.
 
 use super::database::{LOADING_MARKER, storage_error};
-use super::frozen::Encoded;
 use super::{Replica, ReplicaError};
 use crate::cluster::identity::{Contents, Identity, MachineName};
 use crate::cluster::origin::Fingerprint;
@@ -19,9 +18,12 @@ use std::sync::Arc;
 
 impl<S: StateMachine> Replica<S> {
     /// Returns what members compare before they share a log: the name of the state machine, and the
-    /// hash and size of its database if that is new.
+    /// hash of its state, unless that is in a used database.
     pub(crate) fn identify(&mut self, disk: &Arc<dyn Disk>) -> Result<Identity, ReplicaError> {
         let mut identity = Identity { machine: self.machine_name(), ..Identity::default() };
+        if !identity.machine.is_database {
+            identity.initial = Some(self.hash_initial());
+        }
 
         // A database is new if Holm has never committed to it (no receipts), and was not loading a
         // snapshot into it.
@@ -119,9 +121,6 @@ impl<S: StateMachine> Replica<S> {
         };
 
         // `u64::MAX` lets a state in memory be buffered whole. A database goes to temporary files.
-        match encode(u64::MAX, &JobControl::default())? {
-            Encoded::Spooled(parts) => Ok(parts),
-            encoded => Ok(vec![encoded.into_bytes()]),
-        }
+        Ok(encode(u64::MAX, &JobControl::default())?.into_parts())
     }
 }

@@ -1,0 +1,142 @@
+//! Applies the log only to the initial state that the cluster began with, for a state in memory.
+//!
+//! A member keeps a copy of the state that it first opened with, and a later build starts from that
+//! copy. A new member compares its hash with the cluster's. If they differ, it fetches the current
+//! state from a peer, like a member that has lost its database.
+
+use super::applier::{ApplierHandle, Hold};
+use crate::cluster::identity::{Contents, Identity};
+use crate::driver::context::Context;
+use crate::state::applier::AnyReplica;
+use crate::state::replica::ReplicaError;
+use crate::storage::identity;
+use crate::storage::initial_state::{FILE, InitialState};
+use crate::storage::member_files::Update;
+use holm_raft_core::{MemberId, NodeId, bug};
+use holm_wal::Disk;
+use std::io;
+
+/// The member's copy of its initial state, and the place of that copy.
+pub(crate) struct StoredCopy<'a> {
+    pub(crate) disk: &'a dyn Disk,
+    pub(crate) me: MemberId,
+    pub(crate) state: Option<InitialState>,
+}
+
+impl StoredCopy<'_> {
+    /// Removes a copy on which the log does not depend.
+    pub(super) fn discard(&mut self) -> Result<(), ReplicaError> {
+        match self.state.take() {
+            Some(_) => InitialState::remove(self.disk).map_err(write_error),
+            None => Ok(()),
+        }
+    }
+
+    /// Gives `replica` the stored state in place of the `given` one, or else stores that, unless it
+    /// differs from the `expected` one. Returns the hash of the state that the replica then has.
+    pub(super) fn reconcile(
+        &self,
+        replica: &mut dyn AnyReplica,
+        given: u64,
+        expected: Option<u64>,
+    ) -> Result<u64, ReplicaError> {
+        let Some(stored) = &self.state else {
+            if expected.is_none_or(|expected| expected == given) {
+                self.save(replica, given)?;
+            }
+            return Ok(given);
+        };
+        bug!(EditedInitialStateUsed => return Ok(stored.hash));
+
+        // Without a snapshot, a program could always change its state's type, and still can.
+        if stored.hash != given
+            && let Err(error) = replica.replace_initial(&stored.snapshot)
+        {
+            tracing::warn!(
+                "the stored initial state can't be decoded ({error}), so this build's is used; \
+                 mark new fields with `Since`, and run `holm verify`"
+            );
+            self.save(replica, stored.hash)?;
+        }
+        Ok(stored.hash)
+    }
+
+    fn save(&self, replica: &dyn AnyReplica, hash: u64) -> Result<(), ReplicaError> {
+        let Some(snapshot) = replica.copy_initial()? else { return Ok(()) };
+        InitialState { hash, snapshot }.save(self.disk, self.me).map_err(write_error)
+    }
+}
+
+fn write_error(error: io::Error) -> ReplicaError {
+    ReplicaError::Mismatch(format!("the file `{FILE}` can't be written: {error}; check the disk"))
+}
+
+/// An initial state that has yet to be compared with the cluster's.
+pub(super) struct UncheckedState {
+    hash: u64,
+    has_recorded_difference: bool,
+}
+
+impl UncheckedState {
+    pub(super) const fn new(hash: u64) -> Self {
+        Self { hash, has_recorded_difference: false }
+    }
+
+    /// Whether the member may take entries from `peer`. A restart trusts a log with entries, so
+    /// that it needs no peer, unless the storage has recorded a difference.
+    pub(super) fn admits(&self, cx: &Context, peer: NodeId) -> bool {
+        let differs = cx.capabilities.identity(peer).is_some_and(|peer| self.differs_from(peer));
+        !differs || self.is_difference_saved(cx)
+    }
+
+    /// Compares the state with the cluster's once a leader is known, and lets the applier use it or
+    /// wait for a copy. Returns whether the decision is made.
+    pub(super) fn decide(
+        &mut self,
+        cx: &Context,
+        own: &mut Identity,
+        applier: &mut ApplierHandle,
+    ) -> bool {
+        let identities = || cx.capabilities.identities().map(|(_, identity)| identity);
+        let peers = || identities().filter(|peer| peer.machine.matches(&own.machine));
+        if !self.has_recorded_difference && peers().any(|peer| self.differs_from(peer)) {
+            self.has_recorded_difference = true;
+            let unknown = Identity { initial: Some(Contents::UNHASHABLE), ..own.clone() };
+            cx.files.save(Update::Identity(unknown));
+        }
+
+        let Some(leader) = cx.raft.leader() else { return false };
+        let is_leader_known = cx.is_leader() || cx.capabilities.of_peer(leader.node).is_some();
+        if !is_leader_known {
+            return false;
+        }
+
+        // The first leader of a new cluster defines the initial state.
+        let established = peers().find(|peer| peer.is_established && peer.initial.is_some());
+        let reference = established.or(cx.capabilities.identity(leader.node));
+        match reference.filter(|reference| self.differs_from(reference)) {
+            Some(_) if !self.is_difference_saved(cx) => return false,
+            Some(reference) => {
+                log_difference();
+                own.initial = reference.initial;
+                applier.set_hold(Some(Hold::Lost));
+            }
+            None => applier.set_hold(None),
+        }
+        true
+    }
+
+    /// A peer before 0.1.5 states no hash, and could not supply a copy either.
+    fn differs_from(&self, peer: &Identity) -> bool {
+        bug!(InitialStateNotCompared => return false);
+        peer.initial.is_some_and(|initial| initial.hash != self.hash)
+    }
+
+    fn is_difference_saved(&self, cx: &Context) -> bool {
+        self.has_recorded_difference && cx.files.is_saved(identity::FILE)
+    }
+}
+
+pub(super) fn log_difference() {
+    tracing::info!("the cluster began with another initial state; fetching its current state");
+}
