@@ -15,6 +15,7 @@
 //! All functions panic if they fail.
 
 mod admission;
+mod comparison;
 mod errors;
 mod idle_network;
 mod machine;
@@ -97,7 +98,9 @@ impl<S: StateMachine + Default> Cluster<S> {
 
     /// Starts a member that is not running, without waiting for its peers.
     pub async fn open(&mut self, id: u64) -> Node<S> {
-        self.open_with(id, S::default()).await;
+        let opened = (self.builder_hook)(id, self.builder(id)).open(S::default()).await;
+        let node = opened.unwrap_or_else(|error| panic!("member {id} failed to start: {error}"));
+        self.nodes.insert(id, node);
         self[id].clone()
     }
 
@@ -269,7 +272,8 @@ impl<S: StateMachine> Cluster<S> {
                         continue;
                     }
 
-                    let read = timeout(confirmation_timeout, node.read(|_| ())).await;
+                    let read = node.handle.read_barrier(crate::ReadOptions::default());
+                    let read = timeout(confirmation_timeout, read).await;
                     if matches!(read, Ok(Ok(()))) && is_leader(node) {
                         return node.id();
                     }
@@ -360,13 +364,6 @@ impl<S: StateMachine> Cluster<S> {
     /// Plans a disaster recovery from the stopped member `id`, which keeps `members`.
     pub async fn plan_recovery(&self, id: u64, members: &[u64]) -> Result<Recovery, RecoverError> {
         Recovery::plan(self.config(id), self.env(id), members, RECOVERY_TIMEOUT).await
-    }
-
-    /// Starts a member that is not running, with the initial state `state`.
-    async fn open_with(&mut self, id: u64, state: S) {
-        let opened = (self.builder_hook)(id, self.builder(id)).open(state).await;
-        let node = opened.unwrap_or_else(|error| panic!("member {id} failed to start: {error}"));
-        self.nodes.insert(id, node);
     }
 
     /// Waits until each member is connected to all others, knows a leader, and has applied its log.

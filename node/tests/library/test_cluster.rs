@@ -196,3 +196,44 @@ async fn missing_leader_panics_with_cause() {
     cluster.kill(1);
     cluster.leader().await;
 }
+
+/// Has another value on each member.
+struct Dice(u64);
+
+impl holm::StateMachine for Dice {
+    type Command = ();
+    type Reply = ();
+    type Snapshot = u64;
+
+    fn apply(&mut self, (): ()) {
+        static THROWS: std::sync::atomic::AtomicU64 = std::sync::atomic::AtomicU64::new(0);
+        self.0 = THROWS.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
+    }
+
+    fn snapshot(&self) -> u64 {
+        self.0
+    }
+
+    fn restore(value: u64) -> Self {
+        Self(value)
+    }
+}
+
+#[tokio::test(start_paused = true)]
+#[should_panic(expected = "the state of member 2 after entry 3 differs")]
+async fn random_apply_is_noticed() {
+    let mut cluster = Cluster::start(1, || Dice(0)).await;
+    cluster.node(1).propose(()).await.unwrap();
+    cluster.add_member().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn expected_divergence_does_not_panic() {
+    let verified = Cluster::start(2, || Dice(0)).await;
+    verified.node(1).propose(()).await.unwrap();
+    assert_eq!(verified.node(1).verify().await.unwrap().differing(), [1, 2]);
+
+    let allowed = Cluster::builder(2).allow_divergence().start(|_, _| Dice(0)).await;
+    allowed.node(1).propose(()).await.unwrap();
+    assert_ne!(allowed.node(1).read(|it| it.0).await, allowed.node(2).read(|it| it.0).await);
+}

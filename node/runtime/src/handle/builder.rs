@@ -299,8 +299,14 @@ impl<S: StateMachine> NodeBuilder<S> {
 }
 
 impl StartOptions {
+    /// Keeps the options, for another build of the state machine.
+    #[cfg(all(any(test, feature = "testing"), not(madsim)))]
+    pub(crate) fn for_build<S: StateMachine>(self) -> Self {
+        Self { machine: Machine::of::<S>(), state_version: S::STATE_VERSION, ..self }
+    }
+
     /// Without the box, each crate that awaits the future would compile it, and its tasks, again.
-    fn open_boxed(
+    pub(crate) fn open_boxed(
         self,
         make_replica: ReplicaFactory,
     ) -> Pin<Box<dyn Future<Output = Result<Handle, OpenError>> + Send>> {

@@ -481,6 +481,9 @@ impl<S: StateMachine> Applier<S> {
         let outcome = self.replica.apply(&envelope, id.index, time)?;
         self.applied = id.index;
         self.replica.publish_size();
+        if let Some(observe) = &mut self.replica.observer {
+            observe(&self.replica.state, id.index);
+        }
 
         match reply {
             // Reply only after the transaction has committed, because the caller may then query

@@ -40,6 +40,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+pub(crate) type Observer<S> = Box<dyn FnMut(&S, Index) + Send>;
+
 /// A state machine, together with the state that Holm replicates beside it.
 pub(crate) struct Replica<S> {
     pub(crate) state: S,
@@ -51,6 +53,8 @@ pub(crate) struct Replica<S> {
     leftover_error: Option<ReplicaError>,
     /// The index of the latest upgrade that this process has applied, and the layout before it.
     last_upgrade: Option<(Index, Layout)>,
+    /// Lets a test cluster see the state after each command.
+    pub(crate) observer: Option<Observer<S>>,
     /// Set when the replica is opened, if the state is in a database.
     database: Option<Box<DatabaseState>>,
 }
@@ -63,6 +67,7 @@ impl<S: StateMachine> Replica<S> {
             has_logged_reply_error: false,
             leftover_error: None,
             last_upgrade: None,
+            observer: None,
             database: None,
         }
     }

@@ -26,6 +26,8 @@ pub(crate) struct Views {
     is_stopping: AtomicBool,
     cancellation_flags: Mutex<Vec<Weak<AtomicBool>>>,
     job_count: AtomicU64,
+    /// Whether `Node::verify` has involved this member.
+    pub(crate) was_verified: AtomicBool,
     hash_requests: Mutex<VecDeque<HashRequest>>,
 }
 
@@ -127,6 +129,7 @@ impl Views {
 
     /// Asks the applier to hash the state at the entry whose idempotency key is `marker`.
     pub(crate) fn request_hash(&self, marker: Bytes) {
+        self.was_verified.store(true, Ordering::Relaxed);
         let mut requests = lock(&self.hash_requests);
         if requests.iter().any(|request| request.marker == marker) {
             return;

@@ -1,15 +1,23 @@
 //! The part of the test cluster that applications use, as `holm::testing`.
 
+use super::Medium;
+use super::comparison::Comparison;
 use super::machine::{Machine, default_seed};
 use super::{Cluster as InnerCluster, TIMEOUT, key_ring, wait_until};
+use crate::cluster::members::{Change, MemberRole, NewMember, Promotion, StorageKind};
 use crate::config::Config;
 use crate::config::activity::{Activity, IDLE_PAUSE_MAX, RECOVERY_TIME_MIN};
 use crate::config::time::deadline_after;
 use crate::driver::DriverRequest;
 use crate::handle::{Node, NodeBuilder};
+use crate::state::applier::AnyReplica;
+use crate::state::replica::Replica;
 use holm_state::StateMachine;
+use std::any::TypeId;
+use std::collections::BTreeMap;
 use std::fmt;
 use std::path::Path;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, sleep_until};
@@ -33,10 +41,18 @@ type StateFactory<S> = Box<dyn FnMut(&InnerCluster<S>, u64) -> S + Send + Sync>;
 ///
 /// # Panics
 /// Every method that takes an id panics if the cluster has no such member.
+///
+/// Dropping the cluster panics if members of the same build have had different states in memory
+/// after the same entry, unless the test has called [`Node::verify`] or
+/// [`allow_divergence`](ClusterBuilder::allow_divergence).
 pub struct Cluster<S: StateMachine> {
     inner: InnerCluster<S>,
     new_state: StateFactory<S>,
     activity: Option<Activity>,
+    seed: u64,
+    /// The state machine that each member runs, whatever the type of its handle in `inner`.
+    builds: BTreeMap<u64, TypeId>,
+    comparison: Comparison,
 }
 
 impl<S: StateMachine> Cluster<S> {
@@ -63,15 +79,27 @@ impl<S: StateMachine> Cluster<S> {
         // Encryption is slow in a debug build, so links are insecure, and sessions need a secret.
         let inner = InnerCluster::new(members)
             .configure(|config| config.session_secrets = Some(key_ring()));
-        ClusterBuilder { inner, seed: default_seed(), skips_idle_ticks: true }
+        ClusterBuilder {
+            inner,
+            seed: default_seed(),
+            skips_idle_ticks: true,
+            comparison: Comparison::default(),
+        }
     }
 
     /// Returns a handle from the member's latest start. A handle does not survive a kill or a
     /// restart: its requests then fail with [`Error::Stopped`](crate::Error::Stopped).
+    ///
+    /// # Panics
+    /// If the member runs [another build](Self::restart_as).
     #[must_use]
     #[track_caller]
     pub fn node(&self, id: u64) -> Node<S> {
         self.check_id(id);
+        assert!(
+            self.builds[&id] == TypeId::of::<S>(),
+            "member {id} runs another build; use the handle from its start"
+        );
         self.inner[id].clone()
     }
 
@@ -91,8 +119,10 @@ impl<S: StateMachine> Cluster<S> {
     /// and keeps its files.
     #[track_caller]
     pub fn kill(&self, id: u64) {
+        self.check_id(id);
+
         // If the inbox is full, the shutdown that the inner cluster requests stops the member.
-        let _ = self.node(id).handle.requests.try_send(DriverRequest::Kill);
+        let _ = self.inner[id].handle.requests.try_send(DriverRequest::Kill);
 
         self.inner.kill(id);
         self.inner.disk(id).power_cut();
@@ -105,11 +135,48 @@ impl<S: StateMachine> Cluster<S> {
     /// # Panics
     /// If the member fails to start.
     pub async fn restart(&mut self, id: u64) -> Node<S> {
-        // This also waits until a killed member has closed its database.
-        self.node(id).shutdown().await;
+        self.shut_down(id).await;
+        self.open(id).await
+    }
 
-        self.open(id).await;
-        self.node(id)
+    /// Like [`restart`](Self::restart), but the member runs the build whose state `new_state`
+    /// returns, given the member's directory. Keep the returned handle. `restart` goes back to the
+    /// cluster's first build.
+    ///
+    /// # Panics
+    /// If the member fails to start.
+    pub async fn restart_as<T: StateMachine>(
+        &mut self,
+        id: u64,
+        new_state: impl FnOnce(&Path) -> T,
+    ) -> Node<T> {
+        self.shut_down(id).await;
+        let state = new_state(self.inner.machines[&id].directory());
+        self.open_as(id, state).await
+    }
+
+    /// Starts a member with the next id and an empty disk, and waits until it is a voter. If the
+    /// future is dropped, the member may stay outside the cluster.
+    ///
+    /// # Panics
+    /// If that takes more than a minute of virtual time, or the member stops.
+    pub async fn add_member(&mut self) -> Node<S> {
+        let id = self.add_machine();
+        let node = self.open(id).await;
+        self.admit(id).await;
+        node
+    }
+
+    /// Like [`add_member`](Self::add_member), for [another build](Self::restart_as).
+    pub async fn add_member_as<T: StateMachine>(
+        &mut self,
+        new_state: impl FnOnce(&Path) -> T,
+    ) -> Node<T> {
+        let id = self.add_machine();
+        let state = new_state(self.inner.machines[&id].directory());
+        let node = self.open_as(id, state).await;
+        self.admit(id).await;
+        node
     }
 
     /// Shuts down all running members, and then [restarts](Self::restart) every member.
@@ -193,9 +260,64 @@ impl<S: StateMachine> Cluster<S> {
         }
     }
 
-    async fn open(&mut self, id: u64) {
+    async fn open(&mut self, id: u64) -> Node<S> {
         let state = (self.new_state)(&self.inner, id);
-        self.inner.open_with(id, state).await;
+        self.open_as(id, state).await
+    }
+
+    async fn open_as<T: StateMachine>(&mut self, id: u64, mut state: T) -> Node<T> {
+        // Hashing a database would end its transaction early, which the test could notice.
+        let observer = state.holm_database().is_none().then(|| self.comparison.observer(id));
+        let make_replica = move |system| -> Box<dyn AnyReplica> {
+            let mut replica = Replica::new(state, Arc::clone(&system));
+            replica.observer = observer.map(|create| create(system));
+            Box::new(replica)
+        };
+
+        let builder = (self.inner.builder_hook)(id, self.inner.builder(id));
+        let opened = builder.options.for_build::<T>().open_boxed(Box::new(make_replica)).await;
+        let handle = opened.unwrap_or_else(|error| panic!("member {id} failed to start: {error}"));
+
+        self.builds.insert(id, TypeId::of::<T>());
+        self.inner.nodes.insert(id, handle.clone().into_node());
+        handle.into_node()
+    }
+
+    /// Also waits until a killed member has closed its database.
+    async fn shut_down(&self, id: u64) {
+        self.check_id(id);
+        self.inner[id].shutdown().await;
+    }
+
+    fn add_machine(&mut self) -> u64 {
+        let id = self.inner.machines.len() as u64 + 1;
+        self.inner.add_machine(id, Medium::Simulated);
+
+        let mut machine = Machine::for_application(id, self.seed, self.activity.clone());
+        machine.is_founder = false;
+        self.inner.machines.insert(id, machine);
+        id
+    }
+
+    /// Adds a running member to the configuration, and waits for its promotion.
+    async fn admit(&mut self, id: u64) {
+        let member = self.inner.member(id).clone();
+        let node = &self.inner[id];
+        let incarnation = node.status_now().incarnation;
+        let new = NewMember { incarnation, member, storage: StorageKind::Disk };
+
+        let leader = &self.inner[self.leader().await];
+        let change = Change::Add { new, votes: Promotion::OnceCaughtUp };
+        let added = leader.change_members(change, None).await;
+        added.unwrap_or_else(|error| panic!("member {id} was not added: {error}"));
+
+        wait_until(async || {
+            self.wake();
+            assert_eq!(node.status_now().stopped, None, "member {id} has stopped");
+            let members = node.members().await.map(|members| members.members).unwrap_or_default();
+            members.iter().any(|member| member.node == id && member.standing == MemberRole::Voter)
+        })
+        .await;
     }
 
     /// Makes the members tick, so that they react to a change of the network.
@@ -230,6 +352,7 @@ pub struct ClusterBuilder<S: StateMachine> {
     inner: InnerCluster<S>,
     seed: u64,
     skips_idle_ticks: bool,
+    comparison: Comparison,
 }
 
 impl<S: StateMachine> ClusterBuilder<S> {
@@ -263,6 +386,13 @@ impl<S: StateMachine> ClusterBuilder<S> {
         Self { skips_idle_ticks: false, ..self }
     }
 
+    /// Does not compare the members' states. Use this method if they differ on purpose, or if the
+    /// test counts the calls of `snapshot` or `hash_state`.
+    pub fn allow_divergence(self) -> Self {
+        self.comparison.disable();
+        self
+    }
+
     /// Like [`Cluster::start`], but `new_state` gets the member's id and a temporary directory for
     /// its database. The directory survives the member's kills and restarts.
     ///
@@ -286,7 +416,14 @@ impl<S: StateMachine> ClusterBuilder<S> {
             *machine = Machine::for_application(*id, self.seed, activity.clone());
         }
 
-        let mut cluster = Cluster { inner: self.inner, new_state, activity };
+        let mut cluster = Cluster {
+            inner: self.inner,
+            new_state,
+            activity,
+            seed: self.seed,
+            builds: BTreeMap::new(),
+            comparison: self.comparison,
+        };
         cluster.open_all().await;
         cluster.inner.wait_until_ready().await;
 
