@@ -2,8 +2,6 @@
 
 use holm::{NodeBuilder, StateResult, admin::Admin, events::Batch};
 use jobs::{Command, Event, Queue};
-use std::io;
-use std::pin::pin;
 use tokio::io::AsyncWriteExt;
 
 /// Runs the member in `directory` until it fails or a signal stops it.
@@ -21,17 +19,7 @@ pub async fn serve(directory: &str) -> StateResult<()> {
     let is_for_clients = |command: &Command| !matches!(command, Command::Delivered(_));
     let api = admin.with_commands::<Queue>().with_filter(is_for_clients);
 
-    let mut serving = pin!(api.serve(&node));
-    tokio::select! {
-        reason = &mut serving => return Err(reason?.into()),
-        signal = shutdown_signal() => signal?,
-    }
-
-    // A leader transfers its leadership first, so clients need not wait for an election timeout.
-    // The server keeps running meanwhile, and ends when the member has stopped.
-    let (_, served) = tokio::join!(node.shutdown(), serving);
-    served?;
-    Ok(())
+    api.run(&node, async |_| Ok(())).await
 }
 
 /// Prints each event as a line of JSON, where a real service might call a webhook. An error or a
@@ -48,21 +36,4 @@ async fn print_events(batch: Batch<Event>) -> StateResult<()> {
     stdout.write_all(&lines).await?;
     stdout.flush().await?;
     Ok(())
-}
-
-/// Waits for Ctrl-C, or for the SIGTERM of a service manager.
-#[cfg(unix)]
-async fn shutdown_signal() -> io::Result<()> {
-    use tokio::signal::unix::{SignalKind, signal};
-
-    let mut terminate = signal(SignalKind::terminate())?;
-    tokio::select! {
-        _ = terminate.recv() => Ok(()),
-        result = tokio::signal::ctrl_c() => result,
-    }
-}
-
-#[cfg(not(unix))]
-async fn shutdown_signal() -> io::Result<()> {
-    tokio::signal::ctrl_c().await
 }

@@ -41,7 +41,6 @@ use crate::cluster::status::Status;
 use crate::cluster::witness::WitnessStatus;
 use crate::config::metrics::Metrics;
 use crate::config::stop::Stop;
-use crate::driver::DriverRequest;
 use crate::handle::read::ReadOptions;
 use crate::handle::writes::client::Client;
 use crate::state::envelope::Body;
@@ -360,10 +359,7 @@ impl<S: StateMachine> Node<S> {
     /// connections, and remaining callers receive [`Error::Stopped`]. Acknowledged commands are
     /// already durable.
     pub async fn shutdown(&self) -> Stop {
-        // Sending fails only if the member has already stopped.
-        let _ = self.handle.requests.send(DriverRequest::Shutdown).await;
-        bug!(ShutdownReturnsEarly => return Stop::Shutdown);
-        self.stopped().await
+        self.handle.shutdown().await
     }
 }
 

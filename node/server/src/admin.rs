@@ -1,11 +1,13 @@
 //! [`Admin`]: the address, authentication, TLS and limits of a member's HTTP API. Programs that
 //! embed Holm serve the administrative routes with it, and `holm serve` adds those of the store.
 
+mod commands;
+pub(crate) mod reload;
+mod run;
 mod startup;
 
-mod commands;
-
 pub use commands::CommandApi;
+pub use run::Stopping;
 
 use crate::connections::{HttpServer, Routes};
 use crate::file::serving::{client_cas, origins, read_serving};
@@ -63,6 +65,8 @@ pub struct Admin {
     pub(crate) certificates: watch::Sender<Vec<CertificateStatus>>,
     /// The secrets file, or `None` if peer links are insecure.
     secrets: Option<PathBuf>,
+    /// The directory of the settings, unless they came from a string or the command line.
+    directory: Option<PathBuf>,
 }
 
 /// Returns the node's metrics in the Prometheus text format, for a program that has its own
@@ -81,7 +85,8 @@ impl Admin {
     /// # Errors
     /// Names the first invalid or unsafe setting.
     pub fn from_dir(directory: impl AsRef<Path>) -> Result<Self, FileError> {
-        Settings::load(directory.as_ref(), Self::from_settings)
+        let admin = Settings::load(directory.as_ref(), Self::from_settings)?;
+        Ok(Self { directory: Some(directory.as_ref().into()), ..admin })
     }
 
     /// Like [`from_dir`](Self::from_dir), for a member that is configured in code. `text` needs
@@ -168,16 +173,20 @@ impl Admin {
         node: &Node<S>,
         directory: impl AsRef<Path>,
     ) -> Result<(), FileError> {
-        let reload = |settings: &Settings| {
-            let serving = read_serving(settings, &self.http)?;
-            self.reload_serving(&Self::new(settings, self.http.clone(), serving, None)?)
-        };
-        let serving_result = Settings::load(directory.as_ref(), reload);
+        let serving_result =
+            self.read_again(directory.as_ref()).and_then(|new| self.reload_serving(&new));
 
         // The secrets are reloaded even if the HTTP settings are invalid.
         let secrets_result = self.reload_secrets(node.handle()).await;
         record_reload(node.handle(), &secrets_result, &serving_result);
         serving_result.and(secrets_result)
+    }
+
+    /// Reads the settings for a reload, which can't change the address.
+    fn read_again(&self, directory: &Path) -> Result<Self, FileError> {
+        Settings::load(directory, |settings| {
+            Self::new(settings, self.http.clone(), read_serving(settings, &self.http)?, None)
+        })
     }
 
     fn from_settings(settings: &Settings) -> Result<Self, FileError> {
@@ -231,7 +240,17 @@ impl Admin {
         let tls = tls.map(watch::Sender::new);
         let certificates = watch::Sender::new(serving.certificates);
         let secrets = settings.secrets.clone();
-        Ok(Self { http, peer_address, gate, guarded, is_auth_off, tls, certificates, secrets })
+        Ok(Self {
+            http,
+            peer_address,
+            gate,
+            guarded,
+            is_auth_off,
+            tls,
+            certificates,
+            secrets,
+            directory: None,
+        })
     }
 
     pub(crate) async fn bind(&self) -> io::Result<TcpListener> {

@@ -2,20 +2,18 @@
 //! arrives or the node stops. [`check`] only verifies that the member could start.
 
 mod preflight;
-mod reload;
 
+pub use crate::admin::reload::{RELOAD_SOCKET_VARIABLE, RELOADED};
 pub use preflight::check;
-pub use reload::{RELOAD_SOCKET_VARIABLE, RELOADED};
 
 use crate::admin::{Admin, bind_error};
 use crate::connections::{HttpServer, Routes};
 use crate::file::{HttpOptions, ServeConfig, Storage};
 use crate::http::{Dispatcher, StartupRoutes};
 use crate::member_thread::{MemberThread, ThreadLayout};
-use crate::signals::{ABORT_TIMEOUT, Control, drain_timeout};
+use crate::signals::{Control, drain_timeout};
 use crate::store_limit::StoreLimit;
 use crate::systemd;
-use crate::tls::expiry;
 use holm_runtime::cluster::status::Status;
 use holm_runtime::cluster::topology::{FileError, Topology};
 use holm_runtime::config;
@@ -100,9 +98,9 @@ async fn run_member(
     http_options: HttpOptions,
     load_config: impl Fn() -> Result<HttpOptions, FileError>,
     bootstrap: Bootstrap,
-    Control { stop, reload: reload_signal }: Control,
+    control: Control,
 ) -> Result<(), ServeError> {
-    let member_id = config.node;
+    let stop = &control.stop;
     let admin = &http_options.admin;
     let listener = admin.bind().await.map_err(|error| ServeError::Start(error.to_string()))?;
     let thread = MemberThread::start();
@@ -142,31 +140,20 @@ async fn run_member(
         None => http_routes,
     };
     let server = admin.server(Routes::Member(http_routes.clone()), stop.clone(), drain_timeout);
-    let reloader = reload::Reloader { admin, node: node.handle(), load: &load_config };
-    let reload_socket = reloader.serve_socket();
-    systemd::notify_ready();
 
-    // Run until all connections have closed after a shutdown request, the time for draining them
-    // expires, or the node stops. The other branches never complete.
-    let result = tokio::select! {
-        served = serve_http(server, listener, &thread, http_options.thread_layout) => served,
-        () = drain_requests(stop, &http_routes, drain_timeout) => {
-            tracing::warn!("some requests did not finish within {drain_timeout:?}; aborting them");
-            Ok(())
+    let serving = async {
+        tokio::select! {
+            served = serve_http(server, listener, &thread, http_options.thread_layout) => served,
+            never = end_long_polls(&control, &http_routes) => match never {},
+            never = store_limit.enforce(&node, admin.gate.slots()) => match never {},
+            never = warn_of_unlisted_member(&node, &topology), if bootstrap_if_empty => {
+                match never {}
+            }
         }
-        stop = node.stopped() => Err(ServeError::Stopped { node: member_id, stop }),
-        never = expiry::monitor(node.handle(), &admin.certificates) => match never {},
-        never = store_limit.enforce(&node, admin.gate.slots()) => match never {},
-        never = reloader.serve_signal(&reload_signal) => match never {},
-        never = reload_socket => match never {},
-        never = warn_of_unlisted_member(&node, &topology), if bootstrap_if_empty => match never {},
     };
-
-    node.shutdown().await;
-    if result.is_ok() {
-        tracing::info!("member {member_id} has stopped");
-    }
-    result
+    let load = || load_config().map(|options| options.admin);
+    let on_stop = |stop| Err(ServeError::Stopped { node: node.id(), stop });
+    admin.supervise(node.handle(), &control, drain_timeout, serving, load, on_stop).await
 }
 
 /// Warns once the cluster has a member that `topology` lacks. A bootstrap waits only for the listed
@@ -385,10 +372,9 @@ impl ServeConfig {
     }
 }
 
-/// Waits for shutdown to begin, then ends all long polls, and completes once the other requests
-/// have had `timeout` to finish, and the connections have had time to send the errors of the rest.
-async fn drain_requests(mut stop: watch::Receiver<bool>, http: &Dispatcher, timeout: Duration) {
-    let _ = stop.wait_for(|stop| *stop).await;
+/// Ends all long polls when the shutdown begins, so that they don't delay it.
+async fn end_long_polls(control: &Control, http: &Dispatcher) -> Infallible {
+    control.stopping().await;
     http.end_long_polls();
-    tokio::time::sleep(timeout + ABORT_TIMEOUT).await;
+    std::future::pending().await
 }

@@ -147,22 +147,43 @@ impl Control {
         log: Log,
     ) -> io::Result<Self> {
         let runtime = Builder::new_current_thread().enable_all().build()?;
-        let signals = {
+        let (control, handler) = {
             let _runtime_guard = runtime.enter();
-            Signals::listen()?
+            Self::with_handler(stop_trigger)?
         };
 
-        let (stop_sender, stop) = watch::channel(false);
-        let reload = Arc::new(Notify::new());
-        let reload_sender = Arc::clone(&reload);
         thread::Builder::new().name("holm-signals".into()).spawn(move || {
-            runtime.block_on(handle_signals(signals, stop_trigger, &stop_sender, &reload_sender));
+            runtime.block_on(handler);
             log.flush_with_timeout();
 
             // Exiting here is as safe as a crash: no acknowledged write is lost.
             std::process::exit(0);
         })?;
-        Ok(Self { stop, reload })
+        Ok(control)
+    }
+
+    /// Installs the signal handlers. The returned future forwards the signals, and completes when
+    /// the process must exit immediately.
+    pub(crate) fn with_handler(
+        stop_trigger: impl Future<Output = ()>,
+    ) -> io::Result<(Self, impl Future<Output = ()>)> {
+        let signals = Signals::listen()?;
+        let (stop_sender, stop) = watch::channel(false);
+        let reload = Arc::new(Notify::new());
+
+        let control = Self { stop, reload: Arc::clone(&reload) };
+        let handler =
+            async move { handle_signals(signals, stop_trigger, &stop_sender, &reload).await };
+        Ok((control, handler))
+    }
+
+    /// Completes when the member must shut down.
+    pub(crate) fn stopping(&self) -> impl Future<Output = ()> + use<> {
+        let mut stop = self.stop.clone();
+        async move {
+            // Without its sender, the process is about to exit.
+            let _ = stop.wait_for(|stop| *stop).await;
+        }
     }
 }
 

@@ -97,6 +97,14 @@ impl Deref for Handle {
 }
 
 impl Handle {
+    /// Implements [`Node::shutdown`](crate::Node::shutdown).
+    pub async fn shutdown(&self) -> Stop {
+        // Sending fails only if the member has already stopped.
+        let _ = self.requests.send(DriverRequest::Shutdown).await;
+        bug!(ShutdownReturnsEarly => return Stop::Shutdown);
+        self.stopped().await
+    }
+
     /// Wraps the handle. `S` is the member's state machine, or [`Untyped`](crate::handle::Untyped).
     pub(crate) const fn into_node<S: StateMachine>(self) -> Node<S> {
         Node { handle: self, state_machine: PhantomData }

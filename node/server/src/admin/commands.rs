@@ -1,12 +1,12 @@
 //! [`CommandApi`]: the administrative API together with an embedder's commands and queries.
 
-use super::Admin;
+use super::{Admin, Stopping};
 use crate::connections::Routes;
 use crate::http::commands::{self, CommandRoutes, Filter, Route};
 use axum::Router;
 use holm_runtime::cluster::topology::FileError;
 use holm_runtime::handle::NodeInternals;
-use holm_runtime::{Node, StateMachine, Stop};
+use holm_runtime::{Node, StateMachine, StateResult, Stop};
 use holm_state::Queryable;
 use std::sync::Arc;
 use std::{fmt, io};
@@ -52,6 +52,18 @@ impl<S: StateMachine> CommandApi<S> {
     pub async fn serve(&self, node: &Node<S>) -> io::Result<Stop> {
         let listener = self.admin.bind().await?;
         Ok(self.admin.serve_routes(node.handle(), listener, self.connection_routes(node)).await)
+    }
+
+    /// Like [`Admin::run`].
+    ///
+    /// # Errors
+    /// As for [`Admin::run`].
+    pub async fn run<F: Future<Output = StateResult<()>>>(
+        &self,
+        node: &Node<S>,
+        service: impl FnOnce(Stopping) -> F,
+    ) -> StateResult<()> {
+        self.admin.run_routes(node.handle(), self.connection_routes(node), service).await
     }
 
     /// Like [`Admin::router`].

@@ -2,7 +2,6 @@
 //! also listen on a Unix socket, where each connection causes a reload and gets its outcome.
 
 use crate::admin::{Admin, record_reload};
-use crate::file::HttpOptions;
 use holm_runtime::cluster::topology::FileError;
 use holm_runtime::handle::Handle;
 use std::convert::Infallible;
@@ -14,17 +13,18 @@ pub const RELOAD_SOCKET_VARIABLE: &str = "HOLM_RELOAD_SOCKET";
 /// The response after a successful reload. Any other response is an error message.
 pub const RELOADED: &str = "the secrets, tokens and certificates were reloaded";
 
-pub(super) struct Reloader<'a> {
+pub(super) struct Reloader<'a, L> {
     pub(super) admin: &'a Admin,
     pub(super) node: &'a Handle,
-    pub(super) load: &'a dyn Fn() -> Result<HttpOptions, FileError>,
+    /// Reads the settings again.
+    pub(super) load: L,
 }
 
-impl Reloader<'_> {
+impl<L: Fn() -> Result<Admin, FileError>> Reloader<'_, L> {
     /// Reloads the files, and logs and returns what was rejected.
     async fn reload(&self) -> Vec<String> {
         let secrets = self.admin.reload_secrets(self.node).await;
-        let serving = (self.load)().and_then(|options| self.admin.reload_serving(&options.admin));
+        let serving = (self.load)().and_then(|new| self.admin.reload_serving(&new));
         record_reload(self.node, &secrets, &serving);
 
         let outcome = "were not reloaded, the previous ones stay in effect";
