@@ -4,7 +4,7 @@
 //! The repository's `docs/guide/administration.md` has a complete service.
 
 #[doc(inline)]
-pub use holm_server::admin::{Admin, CommandApi, Stopping, metrics};
+pub use holm_server::admin::{Admin, Caller, CommandApi, Stopping, metrics};
 
 /// Compiles the guide's service as a doctest.
 #[cfg(doctest)]

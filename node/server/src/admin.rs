@@ -6,6 +6,7 @@ pub(crate) mod reload;
 mod run;
 mod startup;
 
+pub use crate::http::commands::Caller;
 pub use commands::CommandApi;
 pub use run::Stopping;
 

@@ -2,7 +2,7 @@
 
 use super::{Admin, Stopping};
 use crate::connections::Routes;
-use crate::http::commands::{self, CommandRoutes, Filter, Route};
+use crate::http::commands::{self, Caller, CommandRoutes, Filter, Route};
 use axum::Router;
 use holm_runtime::cluster::topology::FileError;
 use holm_runtime::handle::NodeInternals;
@@ -26,13 +26,13 @@ impl Admin {
     /// Tokens with prefixes and couriers are refused.
     #[must_use]
     pub fn with_commands<S: StateMachine + Queryable>(&self) -> CommandApi<S> {
-        CommandApi { admin: self.clone(), routes: commands::with_queries::<S>, filter: |_| true }
+        CommandApi { admin: self.clone(), routes: commands::with_queries::<S>, filter: None }
     }
 
     /// Like [`with_commands`](Self::with_commands), without queries.
     #[must_use]
     pub fn with_commands_only<S: StateMachine>(&self) -> CommandApi<S> {
-        CommandApi { admin: self.clone(), routes: commands::without_queries::<S>, filter: |_| true }
+        CommandApi { admin: self.clone(), routes: commands::without_queries::<S>, filter: None }
     }
 }
 
@@ -42,7 +42,18 @@ impl<S: StateMachine> CommandApi<S> {
     /// [`Node::deliver`]. It replaces any earlier filter.
     #[must_use]
     pub fn with_filter(self, is_allowed: fn(&S::Command) -> bool) -> Self {
-        Self { filter: is_allowed, ..self }
+        self.with_caller_filter(move |_, command| is_allowed(command))
+    }
+
+    /// Like [`with_filter`](Self::with_filter), but `is_allowed` also sees the caller, and may
+    /// change the command, for example to name the caller in an audit trail. It runs again for each
+    /// retry, and must then make the same change.
+    #[must_use]
+    pub fn with_caller_filter(
+        self,
+        is_allowed: impl Fn(&Caller, &mut S::Command) -> bool + Send + Sync + 'static,
+    ) -> Self {
+        Self { filter: Some(Arc::new(is_allowed)), ..self }
     }
 
     /// Like [`Admin::serve`].
@@ -83,14 +94,14 @@ impl<S: StateMachine> CommandApi<S> {
         CommandRoutes::new(
             Arc::clone(&self.admin.gate),
             node.handle(),
-            (self.routes)(node, self.filter),
+            (self.routes)(node, self.filter.clone()),
         )
     }
 }
 
 impl<S: StateMachine> Clone for CommandApi<S> {
     fn clone(&self) -> Self {
-        Self { admin: self.admin.clone(), routes: self.routes, filter: self.filter }
+        Self { admin: self.admin.clone(), routes: self.routes, filter: self.filter.clone() }
     }
 }
 

@@ -1,8 +1,11 @@
 //! The routes for an embedder's own commands and queries. `holm serve` does not offer them, and
 //! they refuse restricted tokens, because Holm can't tell which keys a command touches.
 
+mod caller;
 mod errors;
 pub(super) mod format;
+
+pub use caller::Caller;
 
 use super::guard::{Admitted, Buffered, guarded};
 use super::idempotency::IdempotencyKey;
@@ -41,8 +44,9 @@ type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 type Handler =
     Arc<dyn Fn(App, Input) -> BoxFuture<'static, Result<Response, Problem>> + Send + Sync>;
 
-/// Returns whether clients may propose a command.
-pub(crate) type Filter<S> = fn(&<S as StateMachine>::Command) -> bool;
+/// Returns whether a client may propose a command. `None` allows all.
+pub(crate) type Filter<S> =
+    Option<Arc<dyn Fn(&Caller, &mut <S as StateMachine>::Command) -> bool + Send + Sync>>;
 
 /// A request that has passed the access checks.
 struct Input {
@@ -61,8 +65,9 @@ pub(crate) struct Route {
 pub(crate) fn without_queries<S: StateMachine>(node: &Node<S>, filter: Filter<S>) -> Vec<Route> {
     let node = Arc::new(node.clone());
     let sessions: Handler = Arc::new(|app, input| Box::pin(open_session(app, input)));
-    let commands: Handler =
-        Arc::new(move |app, input| Box::pin(propose(app, Arc::clone(&node), filter, input)));
+    let commands: Handler = Arc::new(move |app, input| {
+        Box::pin(propose(app, Arc::clone(&node), filter.clone(), input))
+    });
 
     vec![
         Route { path: SESSIONS_PATH, handler: sessions },
@@ -201,7 +206,7 @@ async fn open_session(app: App, input: Input) -> Result<Response, Problem> {
 async fn propose<S: StateMachine>(
     app: App,
     node: Arc<Node<S>>,
-    is_allowed: Filter<S>,
+    filter: Filter<S>,
     input: Input,
 ) -> Result<Response, Problem> {
     let params = parse_params(&app, &input, COMMAND_PARAMS)?;
@@ -215,8 +220,10 @@ async fn propose<S: StateMachine>(
     }
 
     let layout = client_layout(&app, &input, encoding)?;
-    let command: S::Command = layout.run(|| encoding.decode("command", &input.body))?;
-    if !is_allowed(&command) {
+    let mut command: S::Command = layout.run(|| encoding.decode("command", &input.body))?;
+    if let Some(is_allowed) = filter
+        && !is_allowed(&Caller::identify(&app.gate, &input.headers)?, &mut command)
+    {
         return Err(errors::command_forbidden());
     }
 

@@ -271,21 +271,26 @@ impl Tokens {
     /// Returns the permissions of the token in an `Authorization` header, or the admin role if no
     /// tokens are configured. The lookup takes the same time for known and unknown tokens.
     pub(crate) fn grant(&self, authorization: Option<&[u8]>) -> Result<Grant, Denied> {
+        Ok(self.find(authorization)?.map_or(Role::Admin.into(), |entry| entry.grant.clone()))
+    }
+
+    /// Returns the token in an `Authorization` header, or `None` if no tokens are configured.
+    pub(crate) fn find(&self, authorization: Option<&[u8]>) -> Result<Option<&TokenEntry>, Denied> {
         if self.is_empty() {
-            return Ok(Role::Admin.into());
+            return Ok(None);
         }
 
         let authorization = authorization.ok_or(Denied::Missing)?;
         let hash = parse_bearer(authorization).map(TokenHash::from_token).ok_or(Denied::Unknown)?;
 
         // The loop never exits early, so that its duration reveals nothing about the token.
-        let mut matching_grant = None;
+        let mut matching = None;
         for accepted in &self.0 {
             if secure_cmp(&accepted.hash.0, &hash.0).is_ok() {
-                matching_grant = Some(&accepted.grant);
+                matching = Some(accepted);
             }
         }
-        matching_grant.cloned().ok_or(Denied::Unknown)
+        matching.map(Some).ok_or(Denied::Unknown)
     }
 }
 

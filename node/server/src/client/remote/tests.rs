@@ -3,6 +3,7 @@
 use super::*;
 use crate::admin::Admin;
 use crate::client::mock::{MockServer, Reaction, closed_endpoint};
+use crate::web::access::Token;
 use axum::Router;
 use axum::extract::Request;
 use axum::http::StatusCode;
@@ -242,4 +243,20 @@ fn ca_changes_only_default_scheme() {
     let remote = Remote::<Counter>::new(["a", " b/holm", "http://c"]).tls(&ca).unwrap();
     let urls: Vec<_> = remote.transport.endpoints.iter().map(Endpoint::url).collect();
     assert_eq!(urls, ["https://a:7680", "https://b:443/holm", "http://c:7680"]);
+}
+
+#[tokio::test]
+async fn filter_sees_caller_and_changes_command() {
+    let token = Token::generate().unwrap();
+    let settings = format!("[[tokens]]\nname = 'ada'\nrole = 'write'\nhash = '{}'", token.hash());
+    let api = Admin::from_toml(&settings).unwrap().with_commands::<Counter>();
+    let api = api.with_caller_filter(|caller, amount| {
+        *amount *= 10;
+        caller.token_name.as_deref() == Some("ada") && !caller.is_admin
+    });
+
+    let cluster = Cluster::<Counter>::start(1).await;
+    let server = Server::start(api.router(&cluster[1]).unwrap()).await;
+    let remote = Remote::<Counter>::new([&server.endpoint]).token(token.reveal());
+    assert_eq!(remote.propose(2).await.unwrap().reply, 20);
 }

@@ -7,7 +7,7 @@ use crate::web::commands::PATHS;
 use holm_runtime::testing::Counter;
 
 fn api(node: &Node<Counter>) -> Router {
-    CommandRoutes::new(Arc::default(), node.handle(), with_queries(node, |_| true)).router()
+    CommandRoutes::new(Arc::default(), node.handle(), with_queries(node, None)).router()
 }
 
 /// Sends a request, and checks that the OpenAPI document has the response's status.
@@ -82,11 +82,8 @@ async fn malformed_command_does_not_reach_log() {
 async fn roles_apply_in_router_and_fast_path() {
     let cluster = Cluster::<Counter>::start(1).await;
     let gate = Arc::new(Gate::default());
-    let routes = CommandRoutes::new(
-        Arc::clone(&gate),
-        cluster[1].handle(),
-        with_queries(&cluster[1], |_| true),
-    );
+    let routes =
+        CommandRoutes::new(Arc::clone(&gate), cluster[1].handle(), with_queries(&cluster[1], None));
     let router = routes.router();
     let token = Token::generate().unwrap();
 
@@ -118,8 +115,7 @@ async fn roles_apply_in_router_and_fast_path() {
 async fn routes_exist_and_are_documented_only_on_request() {
     let node = open().await;
     let commands_only =
-        CommandRoutes::new(Arc::default(), node.handle(), without_queries(&node, |_| true))
-            .router();
+        CommandRoutes::new(Arc::default(), node.handle(), without_queries(&node, None)).router();
     for (api, expected) in [
         (router(node.clone()), [false, false, false]),
         (admin_router(Arc::default(), node.handle()), [false, false, false]),
