@@ -1,7 +1,7 @@
 //! Routes each application key to one member, for data that is not replicated and lives only in
 //! that member's memory.
 
-#[cfg(feature = "server")]
+#[cfg(feature = "admin")]
 #[doc(inline)]
 pub use holm_server::routing as http;
 

@@ -1,7 +1,7 @@
 //! The errors of user sessions: [`SessionError`] for setup and key management, [`SealError`] for
 //! creating a token, and [`Refused`] for an invalid token.
 
-use crate::cluster::error::Error;
+use crate::cluster::error::{Error, Outcome};
 use holm_state::error::ErrorMessage;
 use std::time::Duration;
 
@@ -89,6 +89,15 @@ holm_state::debug_with_message!(
 );
 
 impl SessionError {
+    /// Returns whether the request may have taken effect, as [`Error::outcome`] does.
+    #[must_use]
+    pub const fn outcome(&self) -> Outcome {
+        match self {
+            Self::Node(error) => error.outcome(),
+            _ => Outcome::NoEffect,
+        }
+    }
+
     /// Returns the description of the problem, without the [hint](Self::hint).
     #[must_use]
     pub fn detail(&self) -> String {

@@ -24,3 +24,5 @@ impl fmt::Display for Violation {
         write!(f, "{}: {}", self.checker, self.says)
     }
 }
+
+impl std::error::Error for Violation {}

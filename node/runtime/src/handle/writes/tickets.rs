@@ -7,7 +7,7 @@
 //! as 0, and reads `i` and `l` as 1.
 
 use crate::StateMachine;
-use crate::cluster::error::Error;
+use crate::cluster::error::{Error, Outcome};
 use crate::config::environment::Entropy;
 use crate::config::metrics::CredentialKind;
 use crate::config::time::millis;
@@ -69,6 +69,17 @@ pub enum TicketError {
     /// The proposal failed, or an argument is too large.
     #[error(transparent)]
     Node(#[from] Error),
+}
+
+impl TicketError {
+    /// Returns whether the request may have taken effect, as [`Error::outcome`] does.
+    #[must_use]
+    pub const fn outcome(&self) -> Outcome {
+        match self {
+            Self::Node(error) => error.outcome(),
+            _ => Outcome::NoEffect,
+        }
+    }
 }
 
 /// The outcome of [`Tickets::create`].
