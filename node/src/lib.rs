@@ -122,7 +122,7 @@
 //! | keep web users logged in on every member | [`session`] |
 //! | exchange data with a cluster across an air gap | [`courier`] |
 //! | test a service through failovers, in virtual time | the module `testing` |
-//! | replace the disk, clock or network in tests | [`env`](mod@env) |
+//! | use your own tunnel, disk or clock | [`env`](mod@env) |
 //!
 //! # Cargo features
 //!
@@ -131,7 +131,7 @@
 //! - `server` (default): the HTTP API, the command line and the `holm` binary. Includes all other
 //!   features except `testing`.
 //! - `admin`: the administrative HTTP API for your own state machine, without the command line.
-//!   Requires a C compiler.
+//!   Includes `Remote` and the routing of `rendezvous::http`. Requires a C compiler.
 //! - `axum`: the session layer for axum.
 //! - `stream`: [`Watch`] implements the trait `Stream` of `futures`. Included in `admin`.
 //! - `testing`: a test cluster in virtual time. Enable it under `[dev-dependencies]`.
@@ -218,8 +218,9 @@ pub mod env {
     //! The interfaces between a member and its machine: disk, clock, entropy source and network.
     //!
     //! A member uses the real machine by default. To replace any of these, for example in a
-    //! deterministic simulation or for a custom network, pass an [`Environment`] to
-    //! [`NodeBuilder::environment`](crate::NodeBuilder::environment).
+    //! deterministic simulation, pass an [`Environment`] to
+    //! [`NodeBuilder::environment`](crate::NodeBuilder::environment). For only a tunnel or a disk,
+    //! use [`network`](crate::NodeBuilder::network) or [`disk`](crate::NodeBuilder::disk).
 
     #[doc(inline)]
     pub use holm_runtime::{

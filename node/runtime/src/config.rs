@@ -5,6 +5,7 @@ pub mod access;
 pub mod access_settings;
 pub mod activity;
 pub(crate) mod blocking;
+pub(crate) mod custom_resources;
 pub mod environment;
 pub mod metrics;
 pub mod secrets;

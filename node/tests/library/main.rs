@@ -51,6 +51,7 @@ mod support;
 mod test_cluster;
 mod tickets;
 mod timeouts;
+mod tunnel;
 mod undecodable;
 mod upgrades;
 mod watch;

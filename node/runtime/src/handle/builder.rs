@@ -5,6 +5,7 @@ pub(crate) mod settings;
 use crate::StateMachine;
 use crate::cluster::status::{Role, Status};
 use crate::config::Config;
+use crate::config::custom_resources::CustomResources;
 use crate::config::environment::Environment;
 use crate::driver::open::{DriverHandle, ReplicaFactory, start};
 use crate::driver::requests::memory_budget::MemoryBudget;
@@ -20,9 +21,10 @@ use crate::handle::writes::admission::spawn_limit_monitor;
 use crate::handle::{Handle, Node, WeakHandle};
 use crate::state::applier::AnyReplica;
 use crate::state::replica::Replica;
-use crate::storage::open::{OpenError, system_environment};
+use crate::storage::open::OpenError;
 use holm_raft_core::limit::{self, Limit};
-use holm_transport::Proxy;
+use holm_transport::{Network, Proxy};
+use holm_wal::Disk;
 use std::fmt;
 use std::marker::PhantomData;
 use std::pin::Pin;
@@ -62,6 +64,7 @@ pub(crate) struct StartOptions {
     state_version: u32,
     watches_max: usize,
     env: Option<Environment>,
+    pub(super) custom: CustomResources,
     proxy: Option<Proxy>,
     build_name: Option<String>,
     startup_status: watch::Sender<Status>,
@@ -85,6 +88,7 @@ impl<S: StateMachine> Node<S> {
             state_version: S::STATE_VERSION,
             watches_max: DEFAULT_WATCHES_MAX,
             env: None,
+            custom: CustomResources::default(),
             proxy: None,
             build_name: None,
             startup_status: watch::Sender::default(),
@@ -241,6 +245,18 @@ impl<S: StateMachine> NodeBuilder<S> {
         self
     }
 
+    /// Connects to the other members through `network`, such as your own mutual TLS. Default: TCP.
+    pub fn network(mut self, network: Arc<dyn Network>) -> Self {
+        self.options.custom.network = Some(network);
+        self
+    }
+
+    /// Stores the log and the snapshots on `disk`. Default: as in [`Config::storage`].
+    pub fn disk(mut self, disk: Arc<dyn Disk>) -> Self {
+        self.options.custom.disk = Some(disk);
+        self
+    }
+
     /// Dials the members on other islands through an HTTP CONNECT or SOCKS5 proxy. Members on this
     /// member's island are always dialed directly. Default: no proxy, whatever variables such as
     /// `HTTPS_PROXY` say.
@@ -319,7 +335,7 @@ impl StartOptions {
         // Validate first, so that an invalid configuration creates no data directory.
         config.check().and(self.driver_options.check()).map_err(OpenError::Config)?;
 
-        let mut env = env.map_or_else(|| system_environment(&config.storage), Ok)?;
+        let mut env = self.custom.complete(env, &config.storage)?;
         if let Some(proxy) = self.proxy {
             tracing::info!(node = config.node, "dialing other islands through the proxy {proxy}");
             env = env.with_proxy(proxy);

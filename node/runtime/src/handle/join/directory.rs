@@ -6,18 +6,21 @@ use crate::StateMachine;
 use crate::cluster::topology::{FileError, Island, MEMBER_PORT, Member, Topology, with_port};
 use crate::config::access::ReportedRules;
 use crate::config::access_settings::AccessSettings;
+use crate::config::custom_resources::CustomResources;
 use crate::config::environment::Environment;
 use crate::config::secrets::read_private_file;
-use crate::config::settings::ProxyOverrides;
+use crate::config::settings::{ProxyOverrides, with_default_port};
 use crate::config::setup::{
     self, CONFIG, ENCRYPTED_LINKS_TOML, ListenAddresses, SECRETS, TOPOLOGY,
 };
 use crate::config::{Config, Storage};
 use crate::handle::{Deadline, NodeBuilder};
-use crate::storage::open::system_environment;
-use holm_transport::{KeyPair, listen};
+use crate::storage::open::OpenError;
+use holm_transport::{KeyPair, Network, listen};
+use holm_wal::Disk;
 use std::fmt;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::Duration;
 
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(30);
@@ -34,9 +37,11 @@ pub struct JoinOptions {
     members: Vec<String>,
     address: Option<String>,
     listen: Option<String>,
+    http: Option<String>,
     island: String,
     secret_file: Option<PathBuf>,
     outbound: ProxyOverrides,
+    custom: CustomResources,
     timeout: Duration,
 }
 
@@ -57,9 +62,11 @@ impl JoinOptions {
             members: members.into_iter().map(Into::into).collect(),
             address: None,
             listen: None,
+            http: None,
             island: String::new(),
             secret_file: None,
             outbound: ProxyOverrides::default(),
+            custom: CustomResources::default(),
             timeout: DEFAULT_TIMEOUT,
         }
     }
@@ -73,6 +80,24 @@ impl JoinOptions {
     /// interfaces if that is a host name.
     pub fn with_listen(self, listen: impl Into<String>) -> Self {
         Self { listen: Some(listen.into()), ..self }
+    }
+
+    /// Sets the address of the member's HTTP API, with the default port 7680. If the cluster has
+    /// authentication, a host name stands for all interfaces. Default: a port on loopback.
+    pub fn with_http(self, address: impl Into<String>) -> Self {
+        Self { http: Some(address.into()), ..self }
+    }
+
+    /// Uses [`NodeBuilder::network`] for the join, and in the returned builder.
+    pub fn with_network(mut self, network: Arc<dyn Network>) -> Self {
+        self.custom.network = Some(network);
+        self
+    }
+
+    /// Uses [`NodeBuilder::disk`] for the join, and in the returned builder.
+    pub fn with_disk(mut self, disk: Arc<dyn Disk>) -> Self {
+        self.custom.disk = Some(disk);
+        self
     }
 
     /// Sets the new member's island. Default: that of the member that responds, or `island-ID`
@@ -115,6 +140,7 @@ impl JoinOptions {
             let complete = with_port(address, MEMBER_PORT);
             *address = complete.map_err(|problem| FileError::new("address", problem, ""))?;
         }
+        self.http = with_default_port("http", self.http.as_deref(), setup::HTTP_PORT)?;
         Ok(())
     }
 }
@@ -125,12 +151,12 @@ impl<S: StateMachine> NodeBuilder<S> {
     ///
     /// Like `holm join`, this call fills `directory` with a private key, the topology, the storage
     /// and a `holm.toml` with the cluster's access rules. The cluster's secret comes from the file
-    /// `secrets` in `directory`, or from [`JoinOptions::with_secret_file`]. For insecure links or a
-    /// custom environment, use [`join_as`](super::join_as).
+    /// `secrets` in `directory`, or from [`JoinOptions::with_secret_file`]. For insecure links, use
+    /// [`join_as`](super::join_as).
     ///
-    /// Once the member has joined, the call ignores `options` and acts as
-    /// [`from_dir`](Self::from_dir), so every start can run the same code. After a crash, a timeout
-    /// or a dropped future, repeat the call with the same ticket.
+    /// Once the member has joined, the call takes only the network and the disk from `options`, and
+    /// acts as [`from_dir`](Self::from_dir), so every start can run the same code. After a crash, a
+    /// timeout or a dropped future, repeat the call with the same ticket.
     ///
     /// # Errors
     /// [`JoinError::Formed`] if the directory belongs to another member than the ticket's,
@@ -143,17 +169,22 @@ impl<S: StateMachine> NodeBuilder<S> {
         let directory = directory.as_ref();
         let config_path = directory.join(CONFIG);
         if !config_path.exists() {
-            create_member(directory, ticket, options, S::STATE_VERSION).await?;
+            create_member(directory, ticket, options.clone(), S::STATE_VERSION).await?;
         }
 
-        let builder = Self::from_dir(directory)?;
+        let mut builder = Self::from_dir(directory)?;
+        builder.options.custom = options.custom;
         let config = &builder.options.config;
         if config.cluster != ticket.cluster || config.node != ticket.node {
             return Err(JoinError::Formed { node: config.node });
         }
 
         // The cluster has not admitted a new storage, so the member would wait forever.
-        if matches!(&config.storage, Storage::Disk(path) if !path.exists()) {
+        let is_missing = match &builder.options.custom.disk {
+            Some(disk) => disk.list().is_ok_and(|names| names.is_empty()),
+            None => matches!(&config.storage, Storage::Disk(path) if !path.exists()),
+        };
+        if is_missing {
             let hint = "move this file aside, and join with a new ticket";
             let error = FileError::new("data_dir", "does not exist", hint);
             return Err(error.in_file(&config_path).into());
@@ -176,7 +207,7 @@ async fn create_member(
         setup::choose_island(&options.island, ticket.node, &options.members, proxy.as_ref());
 
     let mut config = initial_config(directory, ticket, &options)?;
-    let mut env = system_environment(&config.storage)?;
+    let mut env = options.custom.complete(None, &config.storage).map_err(OpenError::from)?;
     if let Some(proxy) = proxy {
         env = env.with_proxy(proxy);
     }
@@ -187,10 +218,27 @@ async fn create_member(
 
     check_admitted_entry(&requested, &config.topology)?;
 
-    let addresses = ListenAddresses {
+    let mut addresses = ListenAddresses {
         listen: options.listen.or(options.address.as_deref().map(listen::address_for)),
-        http: setup::default_http_address(&config.topology, &requested),
+        http: options
+            .http
+            .unwrap_or_else(|| setup::default_http_address(&config.topology, &requested)),
     };
+
+    // Without the cluster's tokens, this member's administrative API would admit every client. The
+    // witness serves no data, and is not trusted with them.
+    let mut access = AccessSettings::default();
+    if !config.is_witness() {
+        let rules = fetch_rules(&mut config, &env, ticket, &options.members, &deadline).await?;
+        access = AccessSettings::create(rules, directory, &addresses.http)?;
+    }
+    for warning in &access.warnings {
+        tracing::warn!(node = ticket.node, "{warning}");
+    }
+    if access.has_authentication {
+        addresses.http = listen::address_for(&addresses.http);
+    }
+
     let files = format!("topology = \"{TOPOLOGY}\"\n{ENCRYPTED_LINKS_TOML}\ndata_dir = \"{DATA}\"");
     let mut text = setup::config_text(&ticket.cluster, ticket.node, &files, &addresses);
 
@@ -199,17 +247,9 @@ async fn create_member(
         text += &options.outbound.save(directory, credentials.as_ref())?;
     }
 
-    // Without the cluster's tokens, this member's administrative API would admit every client. The
-    // witness serves no data, and is not trusted with them.
+    text += &access.toml;
     if config.is_witness() {
         text.insert_str(0, setup::WITNESS_NOTICE);
-    } else {
-        let rules = fetch_rules(&mut config, &env, ticket, &options.members, &deadline).await?;
-        let access = AccessSettings::create(rules, directory, &addresses.http)?;
-        for warning in &access.warnings {
-            tracing::warn!(node = ticket.node, "{warning}");
-        }
-        text += &access.toml;
     }
 
     // `holm.toml` is written last, because its presence means that the member has joined.
