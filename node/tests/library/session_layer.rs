@@ -99,3 +99,21 @@ async fn session_response_is_marked_private() {
     assert_eq!(cached("/login", "").await.unwrap(), "private");
     assert_eq!(cached("/look", "").await, None, "it sets no cookie");
 }
+
+#[tokio::test(start_paused = true)]
+async fn cookie_is_resent_only_when_changed() {
+    let app = open().await;
+    let response = app.get_response("/login", "").await;
+    let header = response.headers()[SET_COOKIE].to_str().unwrap();
+    let (cookie, attributes) = header.split_once("; ").unwrap();
+    assert!(cookie.starts_with("__Host-app="), "{cookie}");
+    assert_eq!(attributes, "Path=/; HttpOnly; Secure; SameSite=Lax; Max-Age=43200");
+    assert_eq!(app.cookie("/look", cookie).await, None);
+
+    // After a key rotation, a valid session is resealed once.
+    app.node.session_keys().rotate().await.unwrap();
+    assert_eq!(app.cookie("/look", &cookie[..cookie.len() - 1]).await, None);
+    let resealed = app.cookie("/look", cookie).await.unwrap();
+    assert_eq!(app.state(&resealed).await, Some(1));
+    assert_eq!(app.cookie("/look", &resealed).await, None);
+}
