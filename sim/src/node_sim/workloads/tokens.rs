@@ -195,7 +195,7 @@ impl NodeClient {
         format!("client {} as {}", self.id(), tokens.generation).into_bytes()
     }
 
-    /// Returns the session API of a member, if the member is running.
+    /// Returns the session API of a member, if the member is running and has a cluster.
     async fn sessions_at(&self, member_id: u64) -> Option<MemberSessions<'_>> {
         let member = self.member(member_id);
         let node = member.running()?;
@@ -207,7 +207,10 @@ impl NodeClient {
         }
 
         let sessions = tolerate_in_session(member_id, sessions)?;
-        Some(MemberSessions { member, node, sessions })
+
+        // Outside a cluster, each further step would only add a timeout to this one operation.
+        let is_formed = node.status().borrow().formed;
+        is_formed.then_some(MemberSessions { member, node, sessions })
     }
 }
 
