@@ -139,6 +139,22 @@ async fn initial_state_has_no_effect_on_restart_or_join() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn initial_state_includes_fields_of_later_versions() {
+    let seeded = |hours| {
+        let mut gate = new::Gate::default();
+        gate.audit.push(new::Rule { hours, ..timed_rule() });
+        gate
+    };
+
+    let mut cluster = Cluster::start(1, move || seeded(2)).await;
+    let restarted = cluster.restart_as(1, |_| seeded(9)).await;
+    let joined = cluster.add_member_as(|_| seeded(9)).await;
+    for node in [restarted, joined] {
+        assert_eq!(node.read(new::Gate::rules).await.unwrap(), [timed_rule()]);
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn founders_with_different_initial_states_agree() {
     let new_state = |id, _: &_| old::Gate { audit: holm::Outbox::with_capacity(1_usize << id) };
     let cluster = Cluster::builder(3).start(new_state).await;

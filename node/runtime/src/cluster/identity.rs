@@ -70,9 +70,9 @@ impl Contents {
     /// The highest `size` that a single hashed value can have.
     const VALUE_SIZE_MAX: u64 = 2;
 
-    /// Summarizes a state in memory, of which only the hash is compared.
-    pub(crate) const fn in_memory(hash: u64) -> Self {
-        Self { hash, size: 0, version: 0 }
+    /// Summarizes a state in memory, as hashed in `version`. Only the hashes are compared.
+    pub(crate) const fn in_memory(hash: u64, version: u32) -> Self {
+        Self { hash, size: 0, version }
     }
 
     /// Compares a new database with the cluster's `initial` state, if that is known.

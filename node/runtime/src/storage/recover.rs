@@ -478,8 +478,11 @@ impl Survivor {
             storage => Self::from_intact(config, storage?)?,
         };
 
-        // The other members may run a build with another initial state.
-        if let Some(initial) = MemberFiles::load(&*env.disk, survivor.me)?.initial_state {
+        // The other members may run a build with another initial state. A base of a later
+        // version would skip the upgrades in the log.
+        if let Some(initial) = MemberFiles::load(&*env.disk, survivor.me)?.initial_state
+            && initial.contents.version == 0
+        {
             survivor.state.set_missing_base(initial.snapshot);
         }
         Ok(Some(survivor).filter(|survivor| !survivor.configuration.is_empty()))

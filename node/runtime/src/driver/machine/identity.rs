@@ -140,24 +140,24 @@ impl IdentityCheck {
         // Releases before 0.1.5 have recorded no hash.
         self.needs_save |= self.own.is_established && initial.is_none();
         if snapshot.is_some_and(|snapshot| uncompressed_bytes(&snapshot.data) > 0) {
-            let stored = copy.state.as_ref().map(|state| Contents::in_memory(state.hash));
+            let stored = copy.state.as_ref().map(|state| state.contents);
             self.own.initial = initial.or(stored).or(Some(given));
             return Ok(None);
         }
 
         let expected = initial.filter(|_| self.own.is_established).map(|initial| initial.hash);
-        let hash = copy.reconcile(replica, given.hash, expected)?;
-        if expected.is_some_and(|expected| expected != hash) {
+        let contents = copy.reconcile(replica, given, expected)?;
+        if expected.is_some_and(|expected| expected != contents.hash) {
             log_difference();
             return Ok(Some(Hold::Lost));
         }
-        self.own.initial = Some(Contents::in_memory(hash));
+        self.own.initial = Some(contents);
 
         let has_only_matching_entries = history == History::Bound && initial.is_none();
         if self.own.is_established || snapshot.is_some() || has_only_matching_entries {
             return Ok(None);
         }
-        self.unchecked_memory = Some(UncheckedState::new(hash));
+        self.unchecked_memory = Some(UncheckedState::new(contents.hash));
         Ok(Some(Hold::Unchecked))
     }
 

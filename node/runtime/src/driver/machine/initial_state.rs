@@ -33,37 +33,37 @@ impl StoredCopy<'_> {
     }
 
     /// Gives `replica` the stored state in place of the `given` one, or else stores that, unless it
-    /// differs from the `expected` one. Returns the hash of the state that the replica then has.
+    /// differs from the `expected` one. Returns the state that the replica then has.
     pub(super) fn reconcile(
         &self,
         replica: &mut dyn AnyReplica,
-        given: u64,
+        given: Contents,
         expected: Option<u64>,
-    ) -> Result<u64, ReplicaError> {
+    ) -> Result<Contents, ReplicaError> {
         let Some(stored) = &self.state else {
-            if expected.is_none_or(|expected| expected == given) {
+            if expected.is_none_or(|expected| expected == given.hash) {
                 self.save(replica, given)?;
             }
             return Ok(given);
         };
-        bug!(EditedInitialStateUsed => return Ok(stored.hash));
+        bug!(EditedInitialStateUsed => return Ok(stored.contents));
 
         // Without a snapshot, a program could always change its state's type, and still can.
-        if stored.hash != given
+        if stored.contents.hash != given.hash
             && let Err(error) = replica.replace_initial(&stored.snapshot)
         {
             tracing::warn!(
                 "the stored initial state can't be decoded ({error}), so this build's is used; \
                  mark new fields with `Since`, and run `holm verify`"
             );
-            self.save(replica, stored.hash)?;
+            self.save(replica, Contents { hash: stored.contents.hash, ..given })?;
         }
-        Ok(stored.hash)
+        Ok(stored.contents)
     }
 
-    fn save(&self, replica: &dyn AnyReplica, hash: u64) -> Result<(), ReplicaError> {
+    fn save(&self, replica: &dyn AnyReplica, contents: Contents) -> Result<(), ReplicaError> {
         let Some(snapshot) = replica.copy_initial()? else { return Ok(()) };
-        InitialState { hash, snapshot }.save(self.disk, self.me).map_err(write_error)
+        InitialState { contents, snapshot }.save(self.disk, self.me).map_err(write_error)
     }
 }
 

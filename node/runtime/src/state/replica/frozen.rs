@@ -29,7 +29,7 @@ use std::io::{self, ErrorKind, Read, Write};
 /// that uses features which older versions lack, so that those releases reject it. Version 4 has
 /// the same layout as version 3, but allows no bytes after the state machine.
 pub(crate) struct Frozen<T> {
-    own: OwnState,
+    pub(super) own: OwnState,
     state: T,
     /// [`StateMachine::is_always_readable`].
     is_always_readable: bool,

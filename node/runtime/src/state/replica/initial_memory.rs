@@ -13,29 +13,39 @@ use std::io::Read;
 use std::sync::Arc;
 
 impl<S: StateMachine> Replica<S> {
-    /// Summarizes the state before the first entry, without the fields of later versions.
+    /// Summarizes the state before the first entry.
     pub(super) fn hash_initial(&self) -> Contents {
         // The server's hash must not depend on its release.
         if self.is_empty_store() {
-            return Contents::in_memory(0);
+            return Contents::in_memory(0, 0);
         }
 
+        let version = self.lowest_whole_version();
         let mut hasher = StateHasher::new(Arc::default());
-        let result = with_version(0, || S::hash_state(self.state.snapshot(), &mut hasher));
+        let result = with_version(version, || S::hash_state(self.state.snapshot(), &mut hasher));
         let hash = result.and_then(|()| hasher.finish(&(), 0));
-        hash.map_or(Contents::UNHASHABLE, |hash| Contents::in_memory(hash.exact()))
+        Contents::in_memory(hash.map_or(Contents::UNHASHABLE.hash, |hash| hash.exact()), version)
     }
 
-    /// Encodes the state before the first entry as a snapshot. Returns `None` for an empty store,
-    /// and for a state that a snapshot of version 0 can't hold.
+    /// Encodes the state before the first entry as a snapshot, unless it is an empty store.
     pub(crate) fn copy_initial(&self) -> Result<Option<Bytes>, ReplicaError> {
-        let layout = Layout::new(0, S::STATE_VERSION);
-        let is_lossy =
-            !layout.is_newest() && layout.downgrade(&self.state.snapshot()) == Downgrade::Lossy;
-        if is_lossy || self.is_empty_store() {
+        if self.is_empty_store() {
             return Ok(None);
         }
-        Ok(Some(self.freeze().encode(u64::MAX)?.into_bytes()))
+
+        let mut frozen = self.freeze();
+        frozen.own.system.version = self.lowest_whole_version();
+        Ok(Some(frozen.encode(u64::MAX)?.into_bytes()))
+    }
+
+    /// Returns the lowest version that loses nothing of the state. A later build whose new fields
+    /// have their default values therefore has the same initial state.
+    fn lowest_whole_version(&self) -> u32 {
+        let is_whole = |version: &u32| {
+            Layout::new(*version, S::STATE_VERSION).downgrade(&self.state.snapshot())
+                != Downgrade::Lossy
+        };
+        (0..S::STATE_VERSION).find(is_whole).unwrap_or(S::STATE_VERSION)
     }
 
     /// Replaces the state with a result of [`copy_initial`](Self::copy_initial). An error leaves
@@ -44,7 +54,8 @@ impl<S: StateMachine> Replica<S> {
         let length = uncompressed_bytes(copy);
         let compressed = copy.get(HEADER_BYTES..).unwrap_or_default();
         let snapshot = compression::read(compressed, length, |reader| {
-            let (_, snapshot): (OwnState, _) = with_version(0, || read(reader, length))?;
+            let own: OwnState = read(reader, length)?;
+            let snapshot = with_version(own.system.version, || read(reader, length))?;
             let is_whole = reader.bytes().next().is_none();
             if is_whole { Ok(snapshot) } else { Err("bytes are left over".to_owned()) }
         })?;
