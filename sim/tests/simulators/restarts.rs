@@ -2,6 +2,8 @@
 //! is detected.
 
 mod bank;
+#[allow(dead_code, reason = "the library's tests use the rest")]
+mod gate;
 mod shop;
 
 use bank::{Bank, Mistake};
@@ -147,4 +149,20 @@ fn only_safe_upgrade_passes() {
     let uninitialized_field = check_shop::<new::Shop<1, 1, 0>>().unwrap_err();
     let checker = uninitialized_field.violation.checker;
     assert!(["equal states", "exactly once"].contains(&checker), "{uninitialized_field}");
+}
+
+#[test]
+fn new_field_in_command_and_edited_initial_state_pass() {
+    use gate::{new, old};
+
+    let old_command = |_: &mut Random| old::Request::Put(old::rule(&[22]));
+    let new_command = |random: &mut Random| {
+        new::Request::Put(new::Rule { hours: random.pick(&[0, 8]), ports: vec![80] })
+    };
+    let counts = check_upgrade(
+        Build::in_memory(old::Gate::default, Workload::new(old_command)),
+        Build::in_memory(new::Gate::default, Workload::new(new_command)),
+        Sweep::seeds(0..20).jobs(2),
+    );
+    assert!(counts.unwrap().commands > 0);
 }

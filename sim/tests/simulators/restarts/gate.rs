@@ -1,0 +1,1 @@
+../../../../node/tests/library/edits/builds.rs
