@@ -15,6 +15,8 @@ pub(crate) struct StateFaults {
     pub(crate) active: BTreeSet<(u64, StateFault)>,
     /// The faults whose effects a member may still report.
     pub(crate) causes: BTreeSet<(u64, StateFault)>,
+    /// The members that have opened with an edited initial state, and may have to wait for a copy.
+    pub(crate) edited: BTreeSet<u64>,
 }
 
 impl RunState for StateFaults {}
@@ -48,7 +50,11 @@ pub(crate) fn has_cause(member: u64, problem: &StateProblem) -> bool {
 
     match problem {
         StateProblem::Stalled => had(HangApplier) || limits::is_lowered(Limit::ApplierDelayMs),
-        StateProblem::Loading => had(HangApplier) || had(LoseDatabase),
+        StateProblem::Loading => {
+            had(HangApplier)
+                || had(LoseDatabase)
+                || StateFaults::with(|faults| faults.edited.contains(&member))
+        }
         StateProblem::DatabaseLost => had(LoseDatabase),
         _ => had(FailSave) || had(HangSave) || had_disk_fault(),
     }

@@ -512,7 +512,9 @@ impl MemberState {
     /// Opens the member's node with the run's state machine.
     pub(crate) async fn open(&self, env: Environment) -> Result<AnyNode, OpenError> {
         if !uses_store() {
-            let open = |builder: NodeBuilder<Register>| builder.open(self.database.open().edited());
+            let open = |builder: NodeBuilder<Register>| {
+                builder.open(self.database.open().edited(self.node))
+            };
             return self.open_with(env, open).await.map(AnyNode::Registers);
         }
 

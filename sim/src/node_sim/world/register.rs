@@ -12,6 +12,7 @@ use crate::node_sim::checkers::outcomes::CommandId;
 use crate::node_sim::context::builds::Build;
 use crate::node_sim::context::conditions::setting;
 use crate::node_sim::context::findings::report;
+use crate::node_sim::context::state_faults::StateFaults;
 use crate::node_sim::context::{RunState, limits};
 use holm_runtime::{Applied, Index, Outbox, Position, StateMachine, Table};
 use serde::{Deserialize, Serialize};
@@ -133,10 +134,11 @@ impl Register {
 
     /// Changes an initial state in memory, as a later release of a service might. Half of the seeds
     /// do so once the cluster has applied a command.
-    pub(crate) fn edited(mut self) -> Self {
+    pub(crate) fn edited(mut self, member: u64) -> Self {
         let has_history = Hashes::with(|Hashes(hashes)| hashes.len() > 1);
         if has_history && self.connection.is_none() && setting(|it| it.seed.is_multiple_of(2)) {
             self.mix(1);
+            StateFaults::with(|faults| faults.edited.insert(member));
         }
         self
     }
