@@ -213,7 +213,10 @@ impl Context {
 
     /// Returns the duration of the ticks since startup, which excludes pauses of the process.
     pub(crate) fn uptime_ms(&self) -> u64 {
-        millis(self.config.tick).saturating_mul(self.ticks())
+        const MICROS_PER_MILLI: u128 = 1_000;
+
+        let micros = self.config.tick.as_micros().saturating_mul(self.ticks().into());
+        u64::try_from(micros / MICROS_PER_MILLI).unwrap_or(u64::MAX)
     }
 
     /// Returns the election timeout in effect, in milliseconds.
