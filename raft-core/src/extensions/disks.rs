@@ -105,15 +105,6 @@ impl Disk {
         u32::try_from(age_ticks).unwrap_or(u32::MAX).min(self.ticks_since_sync)
     }
 
-    pub(crate) const fn on_new_term(&mut self) {
-        self.failed_elections = match self.election_age_ticks {
-            Some(_) => self.failed_elections.saturating_add(1),
-            None => 0,
-        };
-        self.election_age_ticks = Some(0);
-        self.presumed_candidate = None;
-    }
-
     /// Records that `voter` has refused a pre-vote in the current term.
     pub(crate) fn on_pre_vote_refused(&mut self, voter: NodeId) {
         self.presumed_candidate.get_or_insert(voter);
@@ -162,6 +153,23 @@ impl Raft {
 }
 
 impl Core {
+    /// Starts to measure the election of a new term.
+    pub(crate) fn begin_election_timing(&mut self) {
+        // Without pre-vote, terms also rise in a minority, where no slow disk is the cause.
+        let is_connected =
+            |node| u64::from(node == self.config.me.node || self.peers.is_connected(node));
+        let could_succeed = self.config.pre_vote.is_on()
+            || quorum::majority_value(self.configuration(), is_connected) > 0;
+
+        let disk = &mut self.disk;
+        disk.failed_elections = match disk.election_age_ticks {
+            Some(_) => disk.failed_elections.saturating_add(u32::from(could_succeed)),
+            None => 0,
+        };
+        disk.election_age_ticks = Some(0);
+        disk.presumed_candidate = None;
+    }
+
     pub(crate) fn can_store(&self, node: NodeId) -> bool {
         if node == self.config.me.node {
             return !self.has_disk_failed() && !self.is_repairing() && !self.is_withdrawn();

@@ -468,7 +468,7 @@ impl Core {
         bug!(VoteClearedOnSameTermStepDown => is_later_term = true);
         if is_later_term {
             self.record_term_end(term);
-            self.disk.on_new_term();
+            self.begin_election_timing();
             self.term = term;
             self.vote = None;
 
