@@ -145,10 +145,12 @@ impl IdentityCheck {
             return Ok(None);
         }
 
-        let expected = initial.filter(|_| self.own.is_established).map(|initial| initial.hash);
+        let known = initial.filter(|initial| *initial != Contents::UNHASHABLE);
+        let expected = known.map(|initial| initial.hash);
         let contents = copy.reconcile(replica, given, expected)?;
         if expected.is_some_and(|expected| expected != contents.hash) {
             log_difference();
+            self.own.initial = known;
             return Ok(Some(Hold::Lost));
         }
         self.own.initial = Some(contents);

@@ -74,12 +74,14 @@ fn write_error(error: io::Error) -> ReplicaError {
 /// An initial state that has yet to be compared with the cluster's.
 pub(super) struct UncheckedState {
     hash: u64,
-    has_recorded_difference: bool,
+    /// The cluster's initial state as recorded, once a peer has differed. It is `UNHASHABLE` while
+    /// only peers differ that have not applied the log.
+    recorded: Option<Contents>,
 }
 
 impl UncheckedState {
     pub(super) const fn new(hash: u64) -> Self {
-        Self { hash, has_recorded_difference: false }
+        Self { hash, recorded: None }
     }
 
     /// Whether the member may take entries from `peer`. A restart trusts a log with entries, so
@@ -99,10 +101,17 @@ impl UncheckedState {
     ) -> bool {
         let identities = || cx.capabilities.identities().map(|(_, identity)| identity);
         let peers = || identities().filter(|peer| peer.machine.matches(&own.machine));
-        if !self.has_recorded_difference && peers().any(|peer| self.differs_from(peer)) {
-            self.has_recorded_difference = true;
-            let unknown = Identity { initial: Some(Contents::UNHASHABLE), ..own.clone() };
-            cx.files.save(Update::Identity(unknown));
+        let established = peers().find(|peer| peer.is_established && peer.initial.is_some());
+
+        // After a restart, a witness may elect this member while no peer can be asked.
+        let record = match established.filter(|peer| self.differs_from(peer)) {
+            Some(peer) => peer.initial,
+            None if self.recorded.is_some() => self.recorded,
+            None => peers().any(|peer| self.differs_from(peer)).then_some(Contents::UNHASHABLE),
+        };
+        if record != self.recorded {
+            self.recorded = record;
+            cx.files.save(Update::Identity(Identity { initial: record, ..own.clone() }));
         }
 
         let Some(leader) = cx.raft.leader() else { return false };
@@ -112,7 +121,6 @@ impl UncheckedState {
         }
 
         // The first leader of a new cluster defines the initial state.
-        let established = peers().find(|peer| peer.is_established && peer.initial.is_some());
         let reference = established.or(cx.capabilities.identity(leader.node));
         match reference.filter(|reference| self.differs_from(reference)) {
             Some(_) if !self.is_difference_saved(cx) => return false,
@@ -133,7 +141,7 @@ impl UncheckedState {
     }
 
     fn is_difference_saved(&self, cx: &Context) -> bool {
-        self.has_recorded_difference && cx.files.is_saved(identity::FILE)
+        self.recorded.is_some() && cx.files.is_saved(identity::FILE)
     }
 }
 
