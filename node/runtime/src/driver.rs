@@ -322,6 +322,11 @@ impl Driver {
             is_forming,
             &mut self.machine.applier,
         )? {
+            // The leader must not promote a member without the state, which may replace all others.
+            if self.machine.applier.has_other_initial_state() {
+                self.cx.awaits_state = true;
+                self.peers.links.report(&self.cx);
+            }
             self.apply_committed()?;
         }
 

@@ -155,6 +155,14 @@ async fn initial_state_includes_fields_of_later_versions() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn member_with_other_initial_state_is_promoted_after_its_copy() {
+    let mut cluster = Cluster::start(1, old::Gate::default).await;
+    let joined = cluster.add_member_as(|_| new::Gate::default()).await;
+    let promoted_at = joined.members().await.unwrap().index;
+    assert!((1..promoted_at).contains(&joined.status_now().snapshot));
+}
+
+#[tokio::test(start_paused = true)]
 async fn founders_with_different_initial_states_agree() {
     let new_state = |id, _: &_| old::Gate { audit: holm::Outbox::with_capacity(1_usize << id) };
     let cluster = Cluster::builder(3).start(new_state).await;

@@ -89,6 +89,8 @@ pub(crate) struct Context {
     pub(crate) schedule: Schedule,
     pub(crate) capabilities: CapabilityTable,
     pub(crate) problem: Option<StateProblem>,
+    /// Whether the member has another initial state, and still waits for a copy of the cluster's.
+    pub(crate) awaits_state: bool,
     pub(crate) disk_events: mpsc::UnboundedSender<DiskEvent>,
     last_request_number: u64,
     /// The graceful shutdown in progress, if any.
@@ -177,6 +179,7 @@ impl Context {
             metrics,
             capabilities,
             problem: None,
+            awaits_state: false,
             files: FileQueue::default(),
             disk_events,
             last_request_number: 0,
@@ -293,14 +296,18 @@ impl Context {
     /// whether the member is healthy enough to lead and to follow.
     pub(crate) fn announcement(&self) -> Announcement {
         let mut announcement = self.raft.announcement();
-        announcement.can_lead &= !self.is_stopping() && self.problem.is_none();
+        announcement.can_lead &=
+            !self.is_stopping() && self.problem.is_none() && !self.awaits_state;
         announcement.can_follow = self.can_follow();
         announcement
     }
 
     /// Whether this member is healthy enough for a quorum to rely on it.
     pub(crate) fn can_follow(&self) -> bool {
-        self.raft.can_store(self.me.node) && !self.is_stopping() && !self.is_state_blocked()
+        self.raft.can_store(self.me.node)
+            && !self.is_stopping()
+            && !self.is_state_blocked()
+            && !self.awaits_state
     }
 
     /// Reads the clock, passes the time to the Raft core, and returns the time in milliseconds.
