@@ -510,7 +510,7 @@ pub(super) async fn timed<T>(
 
     let start = Instant::now();
     let reading = node.handle().clock().now();
-    let timeout = node.request_timeout();
+    let timeout = node.handle().default_timeout();
     let result = request.await;
     let elapsed = start.elapsed();
 

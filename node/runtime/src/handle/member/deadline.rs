@@ -91,7 +91,7 @@ impl Handle {
     }
 
     /// Returns the timeout of a request that does not specify its own.
-    pub(crate) fn default_timeout(&self) -> Duration {
+    pub fn default_timeout(&self) -> Duration {
         self.caller_timeout(None)
     }
 
