@@ -1,13 +1,18 @@
 //! A benchmark member that embeds the Holm library. The clients are tasks in the same process, and
 //! send their requests to this member whether or not it is the leader.
 
+use crate::machines::{KeyValue, Map};
 use bytes::Bytes;
 use holm::config::{KeyPair, KeyRing, Listen, Secret, Security, Start, Storage};
-use holm::store::{Command, Store};
+use holm::store::Store;
 use holm::topology::{Island, Member, Topology};
-use holm::{Config, Node};
+use holm::{Config, Node, ProposeOptions};
 use holm_bench_member::load::{Client, Load, Workload, key};
-use holm_bench_member::member::{MemberArgs, report_leader_changes, run_loads};
+use holm_bench_member::member::{MemberArgs, Retries, report_leader_changes, run_loads};
+use std::time::Duration;
+
+/// With the default retention, a load would fill the table of idempotency keys within seconds.
+const KEY_RETENTION: Duration = Duration::from_secs(2);
 
 /// Opens a Holm node as `args` specifies, reports its leader changes, and runs loads against it
 /// until standard input closes.
@@ -41,12 +46,25 @@ pub(crate) async fn run(args: &MemberArgs) -> Result<(), String> {
         config.snapshot_log_bytes = u64::MAX;
     }
 
-    let node = Node::open(config, Store::default()).await.map_err(|error| error.to_string())?;
+    if args.retries == Some(Retries::Key) {
+        config.idempotency_retention = KEY_RETENTION;
+        config.request_timeout = KEY_RETENTION / 2;
+    }
+
+    if args.own_state {
+        serve::<Map>(config, args).await
+    } else {
+        serve::<Store>(config, args).await
+    }
+}
+
+async fn serve<S: KeyValue>(config: Config, args: &MemberArgs) -> Result<(), String> {
+    let node = Node::open(config, S::default()).await.map_err(|error| error.to_string())?;
     report_leader_changes(node.status());
 
     let stopped = node.clone();
     tokio::select! {
-        done = run_loads(|load| clients(&node, load)) => done,
+        done = run_loads(|load| clients(&node, load, args.retries)) => done,
         stop = stopped.stopped() => Err(format!("the member stopped: {stop}")),
     }
 }
@@ -56,38 +74,63 @@ fn pair(id: u64) -> KeyPair {
     KeyPair::generate(&mut |bytes| bytes.fill(u8::try_from(id).unwrap_or(0)))
 }
 
-struct Task {
-    node: Node<Store>,
+struct Task<S: KeyValue> {
+    node: Node<S>,
+    session: holm::Client<S>,
+    retries: Option<Retries>,
+    last_key: u128,
     work: Workload,
     client: usize,
 }
 
-fn clients(node: &Node<Store>, load: Load) -> Vec<Task> {
-    (0..load.clients).map(|client| Task { node: node.clone(), work: load.work, client }).collect()
+fn clients<S: KeyValue>(node: &Node<S>, load: Load, retries: Option<Retries>) -> Vec<Task<S>> {
+    let task = |client| Task {
+        node: node.clone(),
+        session: node.client(),
+        retries,
+        last_key: node.random().into(),
+        work: load.work,
+        client,
+    };
+    (0..load.clients).map(task).collect()
 }
 
-impl Client for Task {
+impl<S: KeyValue> Task<S> {
+    async fn propose(&mut self, command: S::Command) -> bool {
+        match self.retries {
+            None => self.node.propose(command).await.is_ok(),
+            Some(Retries::Session) => self.session.propose(command).await.is_ok(),
+            Some(Retries::Key) => {
+                let options = ProposeOptions::with_key(self.next_key());
+                self.node.propose_with(command, options).await.is_ok()
+            }
+        }
+    }
+
+    /// Advances a linear congruential generator, whose keys are scattered like random UUIDs.
+    const fn next_key(&mut self) -> [u8; 16] {
+        const MULTIPLIER: u128 = 0x9e37_79b9_7f4a_7c15;
+        self.last_key = self.last_key.wrapping_mul(MULTIPLIER).wrapping_add(1);
+        self.last_key.to_be_bytes()
+    }
+}
+
+impl<S: KeyValue> Client for Task<S> {
     /// Proposes or reads through the local node, as the workload requires. `number` selects the
     /// key. Returns whether the request succeeded.
     async fn send_request(&mut self, number: u64) -> bool {
         let key = key(self.client, number);
         let value = self.work.value();
-        let put = move |key| Command::Put { key, value: Bytes::from_static(value), expect: None };
+        let put = move |key| S::put(key, Bytes::from_static(value));
 
         match self.work {
-            Workload::Add => {
-                let command = Command::Add { name: "bench".into(), by: 1 };
-                self.node.propose(command).await.is_ok()
-            }
-            Workload::Put | Workload::Put16 => self.node.propose(put(key)).await.is_ok(),
+            Workload::Add => self.propose(S::increment("bench".into())).await,
+            Workload::Put | Workload::Put16 => self.propose(put(key)).await,
             Workload::Batch16 | Workload::Batch128 | Workload::Change128 => {
                 let puts = self.work.keys(self.client, number).map(put);
                 self.node.propose_batch(puts).await.is_ok()
             }
-            Workload::Read => {
-                let read = self.node.read(move |store| store.get(&key).map(|found| found.value));
-                read.await.is_ok()
-            }
+            Workload::Read => self.node.read(move |state| state.value(&key)).await.is_ok(),
         }
     }
 }

@@ -3,6 +3,7 @@
 #![forbid(unsafe_code)]
 
 mod embedded;
+mod machines;
 
 use clap::Parser;
 use holm_bench_member::load::Workload;

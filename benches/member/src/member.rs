@@ -30,6 +30,15 @@ pub struct MemberArgs {
     /// Encrypt the links between members
     #[arg(long)]
     pub sealed: bool,
+    /// Run a state machine of the application instead of the built-in store
+    #[arg(long)]
+    pub own_state: bool,
+    /// Make retries of writes safe in this way
+    #[arg(long)]
+    pub retries: Option<Retries>,
+    /// Campaign as early as Holm does
+    #[arg(long)]
+    pub equal_timeouts: bool,
     /// Take no snapshots
     #[arg(long)]
     pub no_snapshots: bool,
@@ -46,6 +55,14 @@ pub enum Kind {
     Holm,
     Openraft,
     Floor,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub enum Retries {
+    /// A random idempotency key of 16 bytes for each write
+    Key,
+    /// A session for each client
+    Session,
 }
 
 impl MemberArgs {

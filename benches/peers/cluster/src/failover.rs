@@ -1,5 +1,4 @@
-//! Benchmarks the time that a cluster with default settings is without a leader after its leader is
-//! killed.
+//! Benchmarks the time that a cluster is without a leader after its leader is killed.
 
 use crate::cluster::Cluster;
 use crate::load::count;
@@ -9,6 +8,10 @@ use holm_benches::{csv, median};
 use std::path::Path;
 use std::time::{Duration, Instant};
 
+/// The shortest time from the leader's last message to a campaign, for every subject. It is Holm's
+/// default, like the interval of heartbeats.
+pub(crate) const EARLIEST_CAMPAIGN_MS: u64 = 150;
+pub(crate) const HEARTBEAT_MS: u64 = 30;
 /// The time that a restarted member gets to catch up before the next kill.
 const SETTLE: Duration = Duration::from_millis(700);
 /// The maximum time to wait for a new leader.
@@ -24,12 +27,15 @@ pub(crate) fn run(
     kills: usize,
 ) -> Result<(), String> {
     println!("\ntime without a leader after SIGKILL, in milliseconds, of {kills} kills");
+    let executables = &Executables { has_equal_timeouts: true, ..executables.clone() };
     for subject in subjects {
         let mut times = Vec::new();
         let mut cluster = Cluster::start(*subject, executables, directory, false)?;
         for _ in 0..kills {
             let leader = cluster.leader()?;
-            std::thread::sleep(SETTLE);
+
+            // The kill falls at any time between two heartbeats.
+            std::thread::sleep(SETTLE + Duration::from_millis(fastrand::u64(..HEARTBEAT_MS)));
             times.push(kill(&mut cluster, *subject, leader)?);
 
             if *subject == Subject::Openraft {
@@ -40,9 +46,14 @@ pub(crate) fn run(
             }
         }
 
+        csv::record("earliest campaign", subject.name(), "ms", &[count(EARLIEST_CAMPAIGN_MS)]);
         csv::record("failover", subject.name(), "ms", &times);
         let max = times.iter().copied().fold(0.0, f64::max);
-        println!("{:<26} median {:>6.0}  max {max:>6.0}", subject.name(), median(times));
+        println!(
+            "{:<26} median {:>6.0}  max {max:>6.0}  earliest campaign {EARLIEST_CAMPAIGN_MS}",
+            subject.name(),
+            median(times)
+        );
     }
     Ok(())
 }

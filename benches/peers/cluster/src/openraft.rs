@@ -5,6 +5,7 @@ mod log;
 mod network;
 mod serve;
 
+use crate::failover::{EARLIEST_CAMPAIGN_MS, HEARTBEAT_MS};
 use crate::load::{Client, Load, Workload, key};
 use crate::member::{MemberArgs, report_leader, run_loads};
 use ::openraft::async_runtime::WatchReceiver;
@@ -16,6 +17,7 @@ use ::openraft::{
     BasicNode, Config, EntryPayload, OptionalSend, RaftSnapshotBuilder, SnapshotPolicy,
     StoredMembership,
 };
+use bytes::Bytes;
 use futures_util::{Stream, StreamExt};
 use log::FileLog;
 use network::Network;
@@ -42,7 +44,7 @@ const INITIALIZE_DELAY: Duration = Duration::from_millis(200);
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) enum Request {
     Add { name: String, by: i64 },
-    Put { key: String, value: Vec<u8> },
+    Put { key: String, value: Bytes },
 }
 
 /// The new value of a counter, or the revision of a write.
@@ -57,11 +59,14 @@ impl fmt::Display for Request {
 /// Starts an openraft node and its servers, reports its leader changes, and runs loads against it
 /// until standard input closes.
 pub(crate) async fn run(args: &MemberArgs) -> Result<(), String> {
+    // A follower waits for the leader's lease, which lasts `election_timeout_max`, and then for its
+    // election timeout. Its earliest campaign is thus after three times the minimum.
+    let default_min = Config::default().election_timeout_min;
+    let timeout_min = if args.equal_timeouts { EARLIEST_CAMPAIGN_MS / 3 } else { default_min };
     let config = Config {
-        // Match Holm's defaults: an election timeout of 150 to 300 ms, and a heartbeat every 30 ms.
-        election_timeout_min: 150,
-        election_timeout_max: 300,
-        heartbeat_interval: 30,
+        election_timeout_min: timeout_min,
+        election_timeout_max: 2 * timeout_min,
+        heartbeat_interval: HEARTBEAT_MS,
         snapshot_policy: SnapshotPolicy::Never,
         ..Config::default()
     };
@@ -91,7 +96,8 @@ pub(crate) async fn run(args: &MemberArgs) -> Result<(), String> {
 
 /// Spawns a task that reports each new leader to the parent process.
 fn report_leader_changes(raft: &Raft) {
-    let mut metrics = raft.metrics();
+    // Unlike `metrics`, these don't change with each commit.
+    let mut metrics = raft.server_metrics();
     tokio::spawn(async move {
         let mut last_leader = None;
         loop {
@@ -133,7 +139,7 @@ impl Client for Task {
     async fn send_request(&mut self, number: u64) -> bool {
         let key = key(self.client, number);
         let value = self.work.value();
-        let put = move |key| Request::Put { key, value: value.to_vec() };
+        let put = move |key| Request::Put { key, value: Bytes::from_static(value) };
 
         let request = match self.work {
             Workload::Add => Request::Add { name: "bench".into(), by: 1 },
@@ -148,7 +154,7 @@ impl Client for Task {
             Workload::Read => {
                 let confirmed = confirm(&self.raft).await;
                 // Look up the value only to include the cost of the lookup in the measurement.
-                self.machine.value(&key);
+                std::hint::black_box(self.machine.value(&key));
                 return confirmed;
             }
         };
@@ -165,7 +171,7 @@ pub(crate) struct Machine {
 #[derive(Default)]
 struct State {
     counters: BTreeMap<String, u64>,
-    keys: BTreeMap<String, (Vec<u8>, u64)>,
+    keys: BTreeMap<String, (Bytes, u64)>,
     revision: u64,
     applied: Option<LogIdOf<Types>>,
     membership: StoredMembershipOf<Types>,
@@ -173,7 +179,7 @@ struct State {
 
 impl Machine {
     /// The value of a key.
-    pub(crate) fn value(&self, key: &str) -> Option<Vec<u8>> {
+    pub(crate) fn value(&self, key: &str) -> Option<Bytes> {
         self.with(|state| state.keys.get(key).map(|(value, _)| value.clone()))
     }
 

@@ -5,7 +5,7 @@ mod etcd;
 mod http;
 mod redis;
 
-use crate::load::{Client, Load, LoadResult, VALUE_BYTES, Workload, drive, key};
+use crate::load::{Client, Load, LoadResult, Workload, drive, key};
 use crate::openraft::{ClientReply, ClientRequest, Framed, Request};
 use std::io;
 use tokio::net::TcpStream;
@@ -79,7 +79,7 @@ impl Client for Frames {
         let request = match self.work {
             Workload::Add => ClientRequest::Write(Request::Add { name: "bench".into(), by: 1 }),
             Workload::Put => {
-                ClientRequest::Write(Request::Put { key, value: vec![7; VALUE_BYTES] })
+                ClientRequest::Write(Request::Put { key, value: self.work.value().into() })
             }
             Workload::Read => ClientRequest::Read { key },
             _ => return false,

@@ -33,7 +33,7 @@ pub(crate) struct RunArgs {
     /// The redis-server binary
     #[arg(long, env = "REDIS_SERVER", default_value = "redis-server")]
     redis: PathBuf,
-    /// The subjects to measure [default: all]
+    /// The subjects to measure; name one twice for a control [default: all]
     #[arg(long, value_delimiter = ',')]
     subjects: Vec<Subject>,
     /// The parts to run
@@ -84,6 +84,9 @@ pub(crate) struct RunArgs {
     /// The number of worker threads of embedded members; 0 for a single-threaded runtime
     #[arg(long, default_value_t = 0)]
     workers: usize,
+    /// Use tokio's default runtime, and for Holm an application's state machine and encrypted links
+    #[arg(long, conflicts_with = "workers")]
+    embedder_defaults: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -118,6 +121,7 @@ pub(crate) fn run(args: &RunArgs) -> Result<(), String> {
     }
 
     let own = std::env::current_exe().map_err(|error| error.to_string())?;
+    let cores = std::thread::available_parallelism().map_or(1, usize::from);
     let executables = Executables {
         embedded: own.with_file_name("holm-bench-member"),
         own,
@@ -126,7 +130,9 @@ pub(crate) fn run(args: &RunArgs) -> Result<(), String> {
         hashicorp: args.hashicorp.clone(),
         etcd: find_program(&args.etcd),
         redis: find_program(&args.redis),
-        workers: args.workers,
+        workers: if args.embedder_defaults { cores } else { args.workers },
+        has_embedder_defaults: args.embedder_defaults,
+        has_equal_timeouts: false,
         release: args.release.clone(),
         is_instrumented: false,
     };

@@ -1,41 +1,58 @@
 //! Benchmarks throughput and latency, and reports them as tables, CSV and a chart.
 
 use crate::cluster::{Cluster, Measurement};
-use crate::load::{Load, Workload, count};
+use crate::load::{Load, Workload, count, nanos};
 use crate::subject::Subject;
 use holm_benches::plot::{self, Axis};
 use holm_benches::{Summary, csv, median};
 
-/// The measurements of all rounds.
-struct Results(Vec<(Subject, Load, Measurement)>);
+/// A round is too short for a load if a typical client completes fewer requests in it.
+const REQUESTS_PER_ROUND_MIN: u64 = 4;
 
-/// Runs each load on all clusters in turn before the next load starts, because the machine's speed
-/// varies within seconds.
+/// The measurements of one cluster, in the order of the rounds.
+struct Series {
+    name: String,
+    subject: Subject,
+    rounds: Vec<(Load, Measurement)>,
+}
+
+type Figure = fn(Load, &Measurement) -> f64;
+
+/// Runs each load on all clusters before the next load starts, because the machine's speed varies
+/// within seconds. Ratios refer to the first cluster that is not the baseline.
 pub(crate) fn run(
     clusters: &mut [(Subject, Cluster)],
     loads: &[Load],
     rounds: usize,
 ) -> Result<(), String> {
-    let mut results = Results(Vec::new());
+    let mut all: Vec<Series> = Vec::new();
+    for &(subject, _) in &*clusters {
+        let is_control = all.iter().any(|series| series.subject == subject);
+        let name = if is_control { "control: the same again" } else { subject.name() };
+        all.push(Series { name: name.into(), subject, rounds: Vec::new() });
+    }
+
+    // A cluster's background work slows down the next one, so the order changes each time.
+    let mut order: Vec<_> = clusters.iter_mut().zip(&mut all).collect();
     for round in 1..=rounds {
         for load @ Load { work, clients, .. } in loads.iter().copied() {
             eprintln!("round {round} of {rounds}: {work:?} at {clients} clients");
-            for (subject, cluster) in
-                clusters.iter_mut().filter(|(subject, _)| subject.supports(work))
-            {
-                let measured = cluster.load(load)?;
-                eprintln!("    {}: {:.0}/s", subject.name(), rate(load, &measured));
-                results.0.push((*subject, load, measured));
+            fastrand::shuffle(&mut order);
+            for ((subject, cluster), series) in &mut order {
+                if subject.supports(work) {
+                    let measured = cluster.load(load)?;
+                    eprintln!("    {}: {:.0}/s", series.name, rate(load, &measured));
+                    series.rounds.push((load, measured));
+                }
             }
         }
     }
 
-    let subjects: Vec<Subject> = clusters.iter().map(|(subject, _)| *subject).collect();
-    let groups: Vec<&[Load]> = loads.chunk_by(|one, other| one.work == other.work).collect();
-    for loads in &groups {
-        results.print(&subjects, loads);
+    let workloads: Vec<&[Load]> = loads.chunk_by(|one, other| one.work == other.work).collect();
+    for loads in &workloads {
+        print(&all, loads);
     }
-    results.plot(&subjects, &groups).map_err(|error| error.to_string())
+    plot(&all, &workloads).map_err(|error| error.to_string())
 }
 
 /// The operations per second. Each put of a batch counts.
@@ -55,101 +72,116 @@ const fn title(work: Workload) -> &'static str {
     }
 }
 
-impl Results {
+/// The CPU time of all members for one operation, in microseconds.
+fn cpu_time(load: Load, round: &Measurement) -> f64 {
+    count(round.cpu) / count(round.result.total.max(1) * load.work.batch_size()) / 1e3
+}
+
+fn p50(_: Load, round: &Measurement) -> f64 {
+    count(round.result.p50) / 1e3
+}
+
+fn p99(_: Load, round: &Measurement) -> f64 {
+    count(round.result.p99) / 1e3
+}
+
+/// Prints the table of one workload: a row for each subject and number of clients.
+fn print(all: &[Series], loads: &[Load]) {
+    let work = loads[0].work;
+    let rows = || all.iter().filter(|series| series.subject.supports(work));
+    let reference = rows().find(|series| series.subject != Subject::Floor);
+    let Some(reference) = reference.or_else(|| rows().next()) else { return };
+
+    println!("\n{}: clients; per second, and interquartile range; p50, p99,", title(work));
+    println!("p99.9 of a request and server CPU time per operation in microseconds; anonymous");
+    println!("memory of a member in MB; paired ratios of rate, CPU time and p99, which divide");
+    println!("`{}` by the row", reference.name);
+    for series in rows() {
+        for load in loads {
+            println!("{:<28}{:>4}{}", series.name, load.clients, series.report(*load, reference));
+        }
+    }
+}
+
+impl Series {
     /// Returns one figure of each round of a load.
-    fn per_round(
-        &self,
-        subject: Subject,
-        load: Load,
-        figure: impl Fn(&Measurement) -> f64,
-    ) -> Vec<f64> {
-        let rounds = self.0.iter().filter(|(round_subject, round_load, _)| {
-            *round_subject == subject && *round_load == load
-        });
-        rounds.map(|(.., measurement)| figure(measurement)).collect()
+    fn per_round(&self, load: Load, figure: Figure) -> Vec<f64> {
+        let rounds = self.rounds.iter().filter(|(round_load, _)| *round_load == load);
+        rounds.map(|(_, measurement)| figure(load, measurement)).collect()
     }
 
-    /// Prints the table of one workload: a row for each subject and number of clients.
-    fn print(&self, subjects: &[Subject], loads: &[Load]) {
-        let work = loads[0].work;
-        println!("\n{}: clients; per second, and interquartile range; relative to", title(work));
-        println!("the baseline; p50, p99, p99.9 of a request in microseconds; server CPU time per");
-        println!("operation in microseconds; anonymous memory of a member in MB");
+    /// Whether the rounds were long enough for the requests of `load`.
+    fn has_measured(&self, load: Load) -> bool {
+        let latency_max = count(nanos(load.measured) / REQUESTS_PER_ROUND_MIN) / 1e3;
+        let latency = median(self.per_round(load, p50));
+        latency > 0.0 && latency <= latency_max
+    }
 
-        for subject in subjects.iter().filter(|subject| subject.supports(work)) {
-            for load in loads {
-                self.print_row(*subject, *load);
-            }
+    /// Records the figures of one load in the CSV file, and returns them as text.
+    fn report(&self, load: Load, reference: &Self) -> String {
+        let failed: f64 = self.per_round(load, |_, round| count(round.result.failed)).iter().sum();
+        let failures = if failed > 0.0 { format!("  {failed} FAILED") } else { String::new() };
+        if !self.has_measured(load) {
+            return format!("  too slow for a round; raise --millis{failures}");
         }
-    }
 
-    /// Prints the medians of one subject under one load, and records each round in the CSV file.
-    fn print_row(&self, subject: Subject, load: Load) {
         let case = format!("{}, {} clients", title(load.work), load.clients);
-        let record = |unit: &str, figure: &dyn Fn(&Measurement) -> f64| {
-            let rounds = self.per_round(subject, load, figure);
-            csv::record(&case, subject.name(), unit, &rounds);
-            rounds
+        let record = |unit: &str, rounds: Vec<f64>| {
+            csv::record(&case, &self.name, unit, &rounds);
+            Summary::of(rounds).expect("the load was measured")
         };
-        let Some(summary) = Summary::of(record("per second", &|round| rate(load, round))) else {
-            return;
-        };
-
-        // The baseline only replicates and syncs puts. A ratio to other work would mean nothing.
-        let baseline = Summary::of(self.per_round(Subject::Floor, load, |round| rate(load, round)))
-            .filter(|_| !matches!(subject, Subject::Redis | Subject::HolmMemory));
-
-        let operations =
-            |round: &Measurement| count(round.result.total.max(1) * load.work.batch_size());
-        let failed: f64 =
-            self.per_round(subject, load, |round| count(round.result.failed)).iter().sum();
-        println!(
-            "{:<28}{:>4}{summary}{:>6}{:>8.0}{:>8.0}{:>8.0}{:>7.1}{:>7.1}{}",
-            subject.name(),
-            load.clients,
-            baseline.map_or("-".into(), |base| format!("{:.2}", summary.median / base.median)),
-            median(record("p50, us", &|round| count(round.result.p50) / 1e3)),
-            median(record("p99, us", &|round| count(round.result.p99) / 1e3)),
-            median(record("p99.9, us", &|round| count(round.result.p999) / 1e3)),
-            median(record("CPU time, us", &|round| count(round.cpu) / operations(round) / 1e3)),
-            median(record("memory, MB", &|round| count(round.anonymous_bytes) / 1e6)),
-            if failed > 0.0 { format!("  {failed} FAILED") } else { String::new() },
+        let absolute = |unit, figure| record(unit, self.per_round(load, figure));
+        let mut text = format!(
+            "{}{:>8.0}{:>8.0}{:>8.0}{:>7.1}{:>7.1}",
+            absolute("per second", rate),
+            absolute("p50, us", p50).median,
+            absolute("p99, us", p99).median,
+            absolute("p99.9, us", |_, round| count(round.result.p999) / 1e3).median,
+            absolute("CPU time, us", cpu_time).median,
+            absolute("memory, MB", |_, round| count(round.anonymous_bytes) / 1e6).median,
         );
-    }
 
-    /// Plots latency against throughput for puts of 128 bytes, with a point for each number of
-    /// clients.
-    fn plot(&self, subjects: &[Subject], groups: &[&[Load]]) -> holm_benches::Result<()> {
-        let mut lines = Vec::new();
-        for loads in groups {
-            let suffix = match loads[0].work {
-                Workload::Put => "",
-                Workload::Batch128 => ", batches",
-                _ => continue,
-            };
-
-            for subject in subjects.iter().filter(|subject| subject.supports(loads[0].work)) {
-                let point = |load: &Load| {
-                    let p50 =
-                        self.per_round(*subject, *load, |round| count(round.result.p50) / 1e6);
-                    let rates = self.per_round(*subject, *load, |round| rate(*load, round));
-                    (median(rates), median(p50))
-                };
-                // A load whose requests outlast the measurement has no figures.
-                let points: Vec<_> =
-                    loads.iter().map(point).filter(|(rate, _)| *rate > 0.0).collect();
-                lines.push((format!("{}{suffix}", subject.name()), points));
+        // Dividing within each round cancels the changes in the machine's speed.
+        let ratios = [("ratio", rate as Figure), ("CPU ratio", cpu_time), ("p99 ratio", p99)];
+        if self.name != reference.name && reference.has_measured(load) {
+            for (unit, figure) in ratios {
+                let pairs =
+                    std::iter::zip(reference.per_round(load, figure), self.per_round(load, figure));
+                let ratio = record(unit, pairs.map(|(first, own)| first / own).collect());
+                text += &format!("{:>7.2} {:>3.0}%", ratio.median, ratio.spread);
             }
         }
-        if lines.is_empty() {
-            return Ok(());
-        }
-
-        let lines: Vec<_> = lines.iter().map(|(name, points)| (&**name, points.clone())).collect();
-        let axes = [
-            Axis::Logarithmic("replicated puts of 128 bytes per second"),
-            Axis::Logarithmic("p50 latency of a request in ms, for a growing number of clients"),
-        ];
-        plot::write("cluster", axes, &lines)
+        text + &failures
     }
+}
+
+/// Plots latency against throughput for puts of 128 bytes, with a point for each number of clients.
+fn plot(all: &[Series], workloads: &[&[Load]]) -> holm_benches::Result<()> {
+    let mut lines = Vec::new();
+    for loads in workloads {
+        let suffix = match loads[0].work {
+            Workload::Put => "",
+            Workload::Batch128 => ", batches",
+            _ => continue,
+        };
+
+        for series in all.iter().filter(|series| series.subject.supports(loads[0].work)) {
+            let point = |load| {
+                (median(series.per_round(load, rate)), median(series.per_round(load, p50)) / 1e3)
+            };
+            let measured = loads.iter().copied().filter(|load| series.has_measured(*load));
+            let points: Vec<_> = measured.map(point).collect();
+            lines.push((format!("{}{suffix}", series.name), points));
+        }
+    }
+    if lines.is_empty() {
+        return Ok(());
+    }
+
+    let lines: Vec<_> = lines.iter().map(|(name, points)| (&**name, points.clone())).collect();
+    let axes = [
+        Axis::Logarithmic("replicated puts of 128 bytes per second"),
+        Axis::Logarithmic("p50 latency of a request in ms, for a growing number of clients"),
+    ];
+    plot::write("cluster", axes, &lines)
 }

@@ -1,6 +1,7 @@
 //! The systems that are compared, the workloads that each supports, and the commands that start
 //! their processes.
 
+use crate::failover::{EARLIEST_CAMPAIGN_MS, HEARTBEAT_MS};
 use crate::load::Workload;
 use crate::outside::Protocol;
 use clap::ValueEnum;
@@ -20,6 +21,10 @@ pub(crate) enum Subject {
     HolmMemory,
     /// Holm, embedded, with encrypted links as `holm init` configures them
     HolmSealed,
+    /// Holm, embedded, with an idempotency key for each write
+    HolmKeyed,
+    /// Holm, embedded, with a session for each client
+    HolmSession,
     /// Holm's binary over HTTP
     HolmHttp,
     /// The binary that --release names, over HTTP
@@ -63,6 +68,10 @@ pub(crate) struct Executables {
     pub(crate) redis: Option<PathBuf>,
     /// The number of worker threads of embedded members; 0 for a single-threaded runtime.
     pub(crate) workers: usize,
+    /// Whether Holm's embedded members have an application's state machine, and encrypted links.
+    pub(crate) has_embedder_defaults: bool,
+    /// Whether the peers campaign as early as Holm does.
+    pub(crate) has_equal_timeouts: bool,
     /// Whether members run under callgrind.
     pub(crate) is_instrumented: bool,
 }
@@ -78,11 +87,13 @@ pub(crate) struct Start<'a> {
 }
 
 impl Subject {
-    pub(crate) const ALL: [Self; 12] = [
+    pub(crate) const ALL: [Self; 14] = [
         Self::Floor,
         Self::Holm,
         Self::HolmSealed,
         Self::HolmFollower,
+        Self::HolmKeyed,
+        Self::HolmSession,
         Self::Openraft,
         Self::Hashicorp,
         Self::HolmHttp,
@@ -100,6 +111,8 @@ impl Subject {
             Self::HolmFollower => "holm, embedded, follower",
             Self::HolmMemory => "holm, embedded, in memory",
             Self::HolmSealed => "holm, embedded, encrypted",
+            Self::HolmKeyed => "holm, idempotency keys",
+            Self::HolmSession => "holm, client sessions",
             Self::HolmOther => "holm, embedded, other build",
             Self::Hashicorp => "hashicorp/raft, embedded",
             Self::HolmHttp => "holm over HTTP",
@@ -117,6 +130,8 @@ impl Subject {
             | Self::Holm
             | Self::HolmMemory
             | Self::HolmSealed
+            | Self::HolmKeyed
+            | Self::HolmSession
             | Self::HolmOther
             | Self::Hashicorp
             | Self::Openraft => Clients::InLeader,
@@ -136,9 +151,11 @@ impl Subject {
         match work {
             Workload::Put => true,
             Workload::Add => !matches!(self, Self::Floor | Self::Etcd | Self::HolmSealed),
-            Workload::Read => !matches!(self, Self::Floor | Self::Redis),
+            Workload::Read => {
+                !matches!(self, Self::Floor | Self::Redis | Self::HolmKeyed | Self::HolmSession)
+            }
             Workload::Put16 | Workload::Batch16 | Workload::Batch128 => {
-                matches!(self, Self::Holm | Self::Openraft | Self::Hashicorp)
+                matches!(self, Self::Holm | Self::HolmOther | Self::Openraft | Self::Hashicorp)
             }
             Workload::Change128 => matches!(self, Self::HolmHttp | Self::HolmRelease),
         }
@@ -147,7 +164,12 @@ impl Subject {
     /// Returns an installation hint if the subject's executable is missing.
     pub(crate) fn missing(self, executables: &Executables) -> Option<&'static str> {
         match self {
-            Self::Holm | Self::HolmFollower | Self::HolmMemory | Self::HolmSealed
+            Self::Holm
+            | Self::HolmFollower
+            | Self::HolmMemory
+            | Self::HolmSealed
+            | Self::HolmKeyed
+            | Self::HolmSession
                 if !executables.embedded.exists() =>
             {
                 Some("use `cargo xtask cluster`, which builds holm-bench-member")
@@ -210,9 +232,14 @@ impl Subject {
         command.arg("--dir").arg(start.dir);
         command.args(["--workers", &executables.workers.to_string()]);
 
+        let has_defaults = kind == "holm" && executables.has_embedder_defaults;
         for (flag, is_on) in [
             ("--memory", self == Self::HolmMemory),
-            ("--sealed", self == Self::HolmSealed),
+            ("--sealed", self == Self::HolmSealed || has_defaults),
+            ("--own-state", has_defaults),
+            ("--retries=key", self == Self::HolmKeyed),
+            ("--retries=session", self == Self::HolmSession),
+            ("--equal-timeouts", kind == "openraft" && executables.has_equal_timeouts),
             ("--no-snapshots", start.no_snapshots),
             ("--restarted", start.restarted),
         ] {
@@ -272,6 +299,11 @@ fn etcd(executables: &Executables, start: &Start<'_>, position: usize) -> Comman
     command.args(["--initial-cluster", &members.join(",")]);
     // Raise the storage quota to 8 GiB.
     command.args(["--initial-cluster-state", "new", "--quota-backend-bytes", "8589934592"]);
+
+    if executables.has_equal_timeouts {
+        command.args(["--election-timeout", &EARLIEST_CAMPAIGN_MS.to_string()]);
+        command.args(["--heartbeat-interval", &HEARTBEAT_MS.to_string()]);
+    }
     command
 }
 

@@ -74,10 +74,16 @@ fn copy(error: &io::Error) -> io::Error {
 
 /// Appends the record of an entry to `bytes`: its length, its checksum, and the encoded entry.
 fn encode(entry: &EntryOf<Types>, bytes: &mut Vec<u8>) -> io::Result<()> {
-    let data = postcard::to_stdvec(entry).map_err(io::Error::other)?;
-    bytes.extend(u32::try_from(data.len()).map_err(io::Error::other)?.to_le_bytes());
-    bytes.extend(crc32fast::hash(&data).to_le_bytes());
-    bytes.extend(data);
+    const HEADER_BYTES: usize = 8;
+
+    // The entry is encoded in place, and its header is filled in afterwards.
+    let start = bytes.len();
+    bytes.extend([0; HEADER_BYTES]);
+    *bytes = postcard::to_extend(entry, std::mem::take(bytes)).map_err(io::Error::other)?;
+
+    let (header, data) = bytes[start..].split_at_mut(HEADER_BYTES);
+    let length = u32::try_from(data.len()).map_err(io::Error::other)?;
+    header.copy_from_slice([length, crc32fast::hash(data)].map(u32::to_le_bytes).as_flattened());
     Ok(())
 }
 

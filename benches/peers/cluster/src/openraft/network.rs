@@ -99,10 +99,7 @@ impl PeerConnection {
         request: &PeerRequest,
     ) -> Result<T, RPCError<Types>> {
         let response = self.try_send_request(request).await;
-        response.map_err(|error| {
-            self.framed = None;
-            RPCError::Unreachable(Unreachable::new(&error))
-        })
+        response.map_err(|error| RPCError::Unreachable(Unreachable::new(&error)))
     }
 
     /// Connects to the peer if necessary, sends the request, and reads the response.
@@ -110,12 +107,16 @@ impl PeerConnection {
         &mut self,
         request: &PeerRequest,
     ) -> io::Result<T> {
-        let framed = match &mut self.framed {
+        // If openraft cancels the call, the connection closes, and no other call gets its response.
+        let mut framed = match self.framed.take() {
             Some(framed) => framed,
-            none => none.insert(Framed::new(TcpStream::connect(&self.address).await?)?),
+            None => Framed::new(TcpStream::connect(&self.address).await?)?,
         };
         framed.write(request).await?;
-        framed.read().await
+        let response = framed.read().await?;
+
+        self.framed = Some(framed);
+        Ok(response)
     }
 }
 

@@ -4,6 +4,7 @@
 use super::Machine;
 use super::network::{Framed, PeerRequest, Rejection};
 use super::{Raft, Request, confirm};
+use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use std::io;
 use tokio::net::TcpListener;
@@ -19,7 +20,7 @@ pub(crate) enum ClientRequest {
 #[derive(Serialize, Deserialize)]
 pub(crate) enum ClientReply {
     Written(u64),
-    Value(Option<Vec<u8>>),
+    Value(Option<Bytes>),
     Failed,
 }
 
