@@ -174,8 +174,9 @@ impl Admin {
         node: &Node<S>,
         directory: impl AsRef<Path>,
     ) -> Result<(), FileError> {
-        let serving_result =
-            self.read_again(directory.as_ref()).and_then(|new| self.reload_serving(&new));
+        let serving_result = Settings::load(directory.as_ref(), |settings| {
+            self.reload_serving(&self.read_again(settings)?)
+        });
 
         // The secrets are reloaded even if the HTTP settings are invalid.
         let secrets_result = self.reload_secrets(node.handle()).await;
@@ -184,10 +185,8 @@ impl Admin {
     }
 
     /// Reads the settings for a reload, which can't change the address.
-    fn read_again(&self, directory: &Path) -> Result<Self, FileError> {
-        Settings::load(directory, |settings| {
-            Self::new(settings, self.http.clone(), read_serving(settings, &self.http)?, None)
-        })
+    fn read_again(&self, settings: &Settings) -> Result<Self, FileError> {
+        Self::new(settings, self.http.clone(), read_serving(settings, &self.http)?, None)
     }
 
     fn from_settings(settings: &Settings) -> Result<Self, FileError> {

@@ -2,6 +2,7 @@
 //! [`Admin::run`].
 
 use super::Admin;
+use super::Settings;
 use super::reload::Reloader;
 use crate::connections::Routes;
 use crate::signals::{ABORT_TIMEOUT, Control, drain_timeout};
@@ -63,7 +64,7 @@ impl Admin {
         let serving = async { tokio::try_join!(api, service).map(drop) };
 
         let load = || match &self.directory {
-            Some(directory) => self.read_again(directory),
+            Some(directory) => Settings::load(directory, |settings| self.read_again(settings)),
             None => Err(FileError::new("", "the settings have no file", "use `Admin::from_dir`")),
         };
         let on_stop = |stop| if matches!(stop, Stop::Shutdown) { Ok(()) } else { Err(stop.into()) };
