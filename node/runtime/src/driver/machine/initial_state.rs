@@ -120,13 +120,15 @@ impl UncheckedState {
             return false;
         }
 
-        // The first leader of a new cluster defines the initial state.
+        // The first leader of a new cluster defines the initial state. A recorded one still counts
+        // if the peer that stated it has disconnected.
         let reference = established.or(cx.capabilities.identity(leader.node));
-        match reference.filter(|reference| self.differs_from(reference)) {
+        let stated = reference.filter(|peer| self.differs_from(peer)).and_then(|peer| peer.initial);
+        match stated.or(self.recorded.filter(|recorded| *recorded != Contents::UNHASHABLE)) {
             Some(_) if !self.is_difference_saved(cx) => return false,
-            Some(reference) => {
+            Some(initial) => {
                 log_difference();
-                own.initial = reference.initial;
+                own.initial = Some(initial);
                 applier.set_hold(Some(Hold::Lost));
             }
             None => applier.set_hold(None),
