@@ -112,6 +112,19 @@ async fn field_in_cookie_keeps_sessions_valid() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn field_in_cookie_needs_no_manual_upgrade() {
+    let cluster = holm_runtime::testing::Cluster::<new::Gate>::new(1)
+        .configure(|config| config.session_secrets = Some(holm_runtime::testing::key_ring()));
+    let builder = cluster.builder(1).upgrade_automatically(false);
+    let node = builder.open(new::Gate::default()).await.unwrap();
+    let sessions = node.sessions(SessionOptions::new("app")).await.unwrap();
+
+    let token = sessions.sealer().seal(&timed_rule()).unwrap();
+    assert_eq!(sessions.opener().open(&token).await.map(|it| it.state), Ok(timed_rule()));
+    assert_eq!(node.version().await, Ok(0));
+}
+
+#[tokio::test(start_paused = true)]
 async fn behaviour_changes_at_one_entry() {
     let (mut cluster, second) = begin_upgrade().await;
     second.propose_batch(vec![new_put(&[22]); 5]).await.unwrap();

@@ -335,8 +335,10 @@ impl Sealer {
         let mut nonce = [0; NONCE_BYTES];
         fill_random(&*shared.entropy, &mut nonce);
 
-        // Every member must be able to open the token, so it has the cluster's version.
-        let version = shared.system.version();
+        // Every member must be able to open the token. It is no part of the state, so its fields
+        // need not wait for an upgrade, which a program may never request.
+        let common_version = shared.system.common_version.load(Ordering::Relaxed);
+        let version = shared.system.version().max(common_version);
         let named_version = shared.version_to_name(version, state);
         let text = Layout::new(version, shared.supported_version)
             .run(|| token::seal(number, &key, context, metadata, state, named_version, nonce))

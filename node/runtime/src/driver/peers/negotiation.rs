@@ -100,7 +100,7 @@ impl Negotiation {
     }
 }
 
-/// Lets session tokens name their state version, unless a member would refuse them.
+/// Publishes the newest format and state version of session tokens that all members can open.
 fn choose_token_format(cx: &Context) {
     if cx.capabilities.own.version == 0 {
         return;
@@ -109,9 +109,15 @@ fn choose_token_format(cx: &Context) {
     let configuration = cx.raft.configuration();
     let ids = configuration.members().map(|(member, _)| member.id);
     let peers = ids.filter(|id| *id != cx.me && !configuration.is_witness(*id));
-    let mut builds = peers.filter_map(|id| cx.capabilities.last_confirmed(id));
-    let is_allowed = builds.all(|build| build.includes(Capability::VersionedTokens));
+    let builds: Vec<_> = peers.map(|id| cx.capabilities.last_confirmed(id)).collect();
+    let is_allowed =
+        builds.iter().flatten().all(|build| build.includes(Capability::VersionedTokens));
     cx.system.allows_versioned_tokens.store(is_allowed, Ordering::Relaxed);
+
+    // A member without a configuration does not know its peers.
+    let own = if configuration.is_empty() { 0 } else { cx.capabilities.own.version };
+    let versions = builds.iter().map(|build| build.map_or(0, |build| build.version));
+    cx.system.common_version.store(versions.fold(own, u32::min), Ordering::Relaxed);
 }
 
 /// Whether this member may form a cluster whose initial state version depends on its peers.

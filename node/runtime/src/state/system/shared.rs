@@ -17,7 +17,7 @@ use crate::state::views::Views;
 use holm_raft_core::{EntryId, Index, LogTime, bug};
 use holm_transport::{Epoch, KeyRing};
 use serde::{Deserialize, Serialize};
-use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use std::time::Duration;
 use tokio::sync::Notify;
@@ -74,6 +74,8 @@ pub struct SharedState {
     pub(crate) awaits_initial_version: AtomicBool,
     /// Whether no member is known to refuse a session token that names its state version.
     pub(crate) allows_versioned_tokens: AtomicBool,
+    /// The highest state version that all members are known to support.
+    pub(crate) common_version: AtomicU32,
     /// Whether the application keeps its state in a database. Set while the member opens.
     pub(crate) has_database: AtomicBool,
     /// The access rules of this member's HTTP API, if the member serves one.
@@ -124,6 +126,7 @@ impl SharedState {
             app_expiry_ms: AtomicU64::new(NO_EXPIRY_MS),
             last_write: AtomicU64::new(0),
             allows_versioned_tokens: AtomicBool::new(false),
+            common_version: AtomicU32::new(0),
             changed: Notify::new(),
             status_changed: Notify::new(),
             clock,
