@@ -88,6 +88,9 @@ enum Task {
         /// Only rewrite the tables, from the recorded results.
         #[arg(long)]
         tables_only: bool,
+        /// Measure only these, by the names of their files in `benches/results`
+        #[arg(long, value_delimiter = ',', conflicts_with = "tables_only")]
+        only: Vec<String>,
     },
     /// Compare the core's speed with other consensus crates.
     Peers,
@@ -164,8 +167,8 @@ fn main() -> ExitCode {
         Task::Outside => {
             run(cargo(&["test", "--release", "--workspace", "--manifest-path", PEERS]))
         }
-        Task::Performance { tables_only } => {
-            performance::performance(tables_only).map_err(|error| error.to_string())
+        Task::Performance { tables_only, only } => {
+            performance::performance(tables_only, &only).map_err(|error| error.to_string())
         }
         Task::Peers => run(cargo(&["run", "--release", "--manifest-path", PEERS])),
         Task::Partitions => {

@@ -2,8 +2,8 @@
 //! rewrites the page's tables from those.
 //!
 //! Each table follows a comment `<!-- table: FILE; CASE; UNIT -->`. It shows the figures in that
-//! file whose case starts with `CASE`, and whose unit is `UNIT` if that is given. Without a `CASE`,
-//! the file is already a table.
+//! file whose case starts with `CASE`, and whose unit is `UNIT` if that is given. A `+` joins
+//! several units. Without a `CASE`, the file is already a table.
 
 use crate::{cargo, cluster, log_peers, output, root, run, run_accepting, target};
 use std::fs::{self, File};
@@ -11,16 +11,52 @@ use std::process::Command;
 
 type Result<T> = std::result::Result<T, Box<dyn std::error::Error>>;
 
-const CLUSTER_PARTS: [&str; 7] = [
-    "speed --work put,read,batch16 --clients 1,64,256 --rounds 7 --millis 500 --subjects \
-     floor,holm,holm-sealed,openraft,hashicorp,holm-http,holm-release,openraft-tcp,etcd,redis",
-    "data --idle 0 --keys 200000 --rounds 5 --subjects holm-http,etcd",
-    "failover --kills 11",
-    "scale --scales 10000,1000000 --seconds 20",
-    "couriers",
-    "counts --subjects holm-http",
-    "idle --rounds 7 --subjects holm-http,holm-release,etcd",
+/// The commit of the previous release.
+const RELEASE: &str = "52e591b";
+const SPEED: &str = "--parts speed --rounds 15 --millis 500";
+/// The names of the files of results, each with the arguments that it adds to `SPEED`.
+const SPEED_RUNS: [(&str, &str); 4] = [
+    (
+        "defaults",
+        "--embedder-defaults --work put,read --clients 1,64,256 \
+         --subjects holm,holm,holm-other,openraft,hashicorp,floor",
+    ),
+    (
+        "retries",
+        "--embedder-defaults --work put --clients 1,256 \
+         --subjects holm,holm,holm-session,holm-keyed",
+    ),
+    (
+        "single-thread",
+        "--work put,read,batch16 --clients 256 \
+         --subjects holm,holm,holm-other,openraft,holm-follower",
+    ),
+    (
+        "network",
+        "--work put,read --clients 1,256 \
+         --subjects holm-http,holm-http,holm-release,openraft-tcp,etcd,redis",
+    ),
 ];
+const CLUSTER_PARTS: [(&str, &str); 6] = [
+    ("data", "--idle 0 --keys 200000 --rounds 5 --subjects holm-http,etcd"),
+    ("failover", "--kills 15 --subjects holm,holm-other,openraft,etcd"),
+    ("scale", "--scales 10000,1000000 --seconds 20"),
+    ("couriers", ""),
+    ("counts", "--subjects holm-http"),
+    ("idle", "--rounds 7 --subjects holm-http,holm-release,etcd"),
+];
+/// Builds today's benchmark member with the library of the commit `$0`, and prints its path.
+const BUILD_RELEASE_MEMBER: &str = r#"set -eo pipefail
+directory=target/bench/release-$0
+if [ ! -e "$directory/Cargo.toml" ]; then
+mkdir -p "$directory"
+git archive "$0" | tar x -C "$directory"
+sed -i 's|^members = \[|& "benches/member",|' "$directory/Cargo.toml"
+fi
+cp -pr benches/member "$directory/benches"
+cd "$directory"
+cargo build --release -p holm-bench-member --features holm --target-dir target
+echo "$directory/target/release/holm-bench-member""#;
 const VERSIONS: &str = r#"echo component,version
 echo "machine,$(nproc) cores of$(grep -m1 'model name' /proc/cpuinfo | cut -d: -f2)"
 echo "system,Linux $(uname -r | cut -d- -f1) with $(findmnt -no FSTYPE -T .)"
@@ -48,10 +84,10 @@ const MEDIAN: usize = 3;
 const SPREAD_PERCENT: usize = 4;
 
 /// Runs the benchmarks, unless `tables_only` is set, and rewrites the performance page's tables.
-pub(crate) fn performance(tables_only: bool) -> Result<()> {
+pub(crate) fn performance(tables_only: bool, only: &[String]) -> Result<()> {
     std::env::set_current_dir(root())?;
     if !tables_only {
-        measure()?;
+        measure(only)?;
     }
 
     let path = "docs/reference/performance.md";
@@ -79,8 +115,19 @@ fn rewrite_block(block: &str) -> Result<String> {
     Ok(format!("{comment}\n{}", lines.join("\n")))
 }
 
-/// Runs all benchmarks, and keeps their results in `benches/results` and their charts in `docs`.
-fn measure() -> Result<()> {
+/// Runs the benchmarks that `only` names, or else all. Keeps their results in `benches/results`,
+/// and their charts in `docs`.
+fn measure(only: &[String]) -> Result<()> {
+    let speed = SPEED_RUNS.map(|(name, rest)| (name, format!("{SPEED} {rest}")));
+    let parts = CLUSTER_PARTS.map(|(name, rest)| (name, format!("--parts {name} {rest}")));
+    let runs = || speed.iter().chain(&parts);
+
+    let names: Vec<_> = runs().map(|(name, _)| *name).chain(["log", "wide-area"]).collect();
+    if let Some(unknown) = only.iter().find(|name| !names.contains(&name.as_str())) {
+        return Err(format!("`{unknown}` is not one of {}", names.join(", ")).into());
+    }
+    let is_selected = |name: &str| only.is_empty() || only.iter().any(|only| only == name);
+
     std::env::var_os("HOLM_RELEASE")
         .ok_or("set HOLM_RELEASE to the binary of the previous release")?;
     let result = |name: &str| format!("benches/results/{name}.csv");
@@ -89,19 +136,29 @@ fn measure() -> Result<()> {
     fs::create_dir_all("benches/results")?;
     fs::write(result("versions"), output("bash", &["-c", VERSIONS])? + "\n")?;
 
-    for part in CLUSTER_PARTS {
-        cluster(&format!("--parts {part}").split(' ').map(Into::into).collect::<Vec<_>>())?;
-        keep("cluster", part.split(' ').next().unwrap_or(part))?;
+    eprintln!("building the benchmark's member with {RELEASE}, which takes some minutes at first");
+    let release = output("bash", &["-c", BUILD_RELEASE_MEMBER, RELEASE])?;
+    for (name, arguments) in runs().filter(|(name, _)| is_selected(name)) {
+        let arguments = arguments.split_whitespace().chain(["--other", &release]);
+        cluster(&arguments.map(Into::into).collect::<Vec<_>>())?;
+        keep("cluster", name)?;
+        if *name == "defaults" {
+            fs::copy("target/bench/cluster.svg", "docs/cluster-throughput.svg")?;
+        }
     }
-    fs::copy("target/bench/cluster.svg", "docs/cluster-throughput.svg")?;
 
-    run(cargo(&["bench", "-p", "holm-log-benches", "--bench", "wal_append"]))?;
-    keep("wal_append", "log")?;
-    log_peers(None, None)?;
-    keep("log-peers", "log-peers")?;
-    fs::copy("target/bench/log-peers.svg", "docs/log-peers.svg")?;
+    if is_selected("log") {
+        run(cargo(&["bench", "-p", "holm-log-benches", "--bench", "wal_append"]))?;
+        keep("wal_append", "log")?;
+        log_peers(None, None)?;
+        keep("log-peers", "log-peers")?;
+        fs::copy("target/bench/log-peers.svg", "docs/log-peers.svg")?;
+    }
 
-    Ok(fs::write(result("wide-area"), measure_wide_area()?)?)
+    if is_selected("wide-area") {
+        fs::write(result("wide-area"), measure_wide_area()?)?;
+    }
+    Ok(())
 }
 
 /// Runs the lab's experiments on wide-area links. Returns the columns link, figure and result of
@@ -135,8 +192,10 @@ fn cells(line: &str) -> Vec<String> {
 fn pivot(text: &str, prefix: &str, unit: Option<&str>) -> Vec<Vec<String>> {
     let mut figures: Vec<_> = text.lines().skip(1).map(cells).collect();
     figures.retain(|figure| {
-        figure[CASE].starts_with(prefix) && unit.is_none_or(|unit| figure[UNIT] == unit)
+        figure[CASE].starts_with(prefix)
+            && unit.is_none_or(|units| units.split(" + ").any(|unit| figure[UNIT] == unit))
     });
+    let unit = unit.filter(|units| !units.contains('+'));
     let has_one_subject = figures.iter().all(|figure| figure[SUBJECT] == figures[0][SUBJECT]);
 
     let mut rows = vec![vec![unit.unwrap_or_default().to_owned()]];
@@ -192,5 +251,6 @@ mod tests {
                     \"put, 1\",a,MB,5,,1\nread,a,ms,5,,1";
         let expected = [["ms", "1", "2"], ["a", "1,230,000 (10%)", ""], ["b", "", "0.123"]];
         assert_eq!(super::pivot(text, "put,", Some("ms")), expected);
+        assert_eq!(super::pivot(text, "put,", Some("ms + MB"))[0], ["", "1, ms", "2, ms", "1, MB"]);
     }
 }
