@@ -10,5 +10,6 @@
 
 pub mod expiring;
 pub mod packed;
+pub mod small_bytes;
 pub mod table;
 pub mod tree;

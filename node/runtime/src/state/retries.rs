@@ -13,10 +13,10 @@
 
 use crate::state::envelope::{Dedup, Fingerprint, IdempotencyKey, SessionPosition};
 use crate::state::reply::RequestError;
-use bytes::Bytes;
 use holm_raft_core::limit::{self, Limit};
 use holm_raft_core::{Index, LogTime, bug};
 use holm_state::collections::expiring::{Entry, Expiring};
+use holm_state::collections::small_bytes::SmallBytes;
 use holm_state::collections::tree::Tree;
 use serde::{Deserialize, Serialize};
 
@@ -48,10 +48,10 @@ const KEY_OVERHEAD_BYTES: u64 = 64;
 const REPLY_OVERHEAD_BYTES: u64 = 32;
 
 /// The cached replies for idempotency keys and client sessions. Snapshots store the fields in this
-/// order. Keys and replies are `Bytes`, because serde would encode a `Vec` one byte at a time.
+/// order.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RetryCache {
-    pub(super) keys: Expiring<Bytes, KeyedReply>,
+    pub(super) keys: Expiring<SmallBytes, KeyedReply>,
     /// Sessions by id, which is the index of the entry that opened the session.
     pub(super) sessions: Expiring<u64, Session>,
 }
@@ -60,7 +60,7 @@ pub struct RetryCache {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct CachedReply {
     /// The reply, encoded with postcard.
-    pub(crate) reply: Bytes,
+    pub(crate) reply: SmallBytes,
     /// The log index at which the command was applied.
     pub(crate) index: u64,
 }
@@ -88,7 +88,7 @@ pub(super) struct Session {
 
 impl CachedReply {
     fn new(reply: Vec<u8>, index: Index) -> Self {
-        Self { reply: reply.into_boxed_slice().into(), index: index.0 }
+        Self { reply: SmallBytes::new(&reply), index: index.0 }
     }
 
     fn is_large(&self) -> bool {
@@ -97,12 +97,12 @@ impl CachedReply {
     }
 }
 
-impl Entry<Bytes> for KeyedReply {
+impl Entry<SmallBytes> for KeyedReply {
     fn expires_at(&self) -> u64 {
         self.expires
     }
 
-    fn weight(&self, key: &Bytes) -> u64 {
+    fn weight(&self, key: &SmallBytes) -> u64 {
         (key.len() + self.cached.reply.len()) as u64 + KEY_OVERHEAD_BYTES
     }
 }
@@ -130,11 +130,12 @@ impl RetryCache {
     /// belongs to another command, or if the key is new and the cache is full.
     pub(crate) fn find(&mut self, key: &IdempotencyKey, now: LogTime) -> Lookup {
         limit::is_hit(Limit::IdempotencyRetention, self.keys.expire(now) > 0);
-        bug!(ReusedKeyAccepted => if let Some(entry) = self.keys.get(&key.bytes[..]) {
+        let found = self.keys.get(&SmallBytes::new(&key.bytes));
+        bug!(ReusedKeyAccepted => if let Some(entry) = found {
             return Ok(Some(entry.cached.clone()));
         });
 
-        match self.keys.get(&key.bytes[..]) {
+        match found {
             Some(entry) if entry.fingerprint == key.fingerprint => Ok(Some(entry.cached.clone())),
             Some(_) => Err(RequestError::KeyReused),
             None => {
@@ -163,8 +164,7 @@ impl RetryCache {
         let expires = now.0.saturating_add(key.retention);
         let cached = CachedReply::new(reply, index);
         let keyed = KeyedReply { fingerprint: key.fingerprint, cached, expires };
-        // Copy the key, because a slice would keep the buffer of a whole batch of entries alive.
-        self.keys.insert(Bytes::copy_from_slice(&key.bytes), keyed);
+        self.keys.insert(SmallBytes::new(&key.bytes), keyed);
     }
 
     /// Opens a client session whose id is `index`, the index of the opening entry.
@@ -244,7 +244,8 @@ impl RetryCache {
     pub(crate) fn evict_large_replies(&mut self) -> usize {
         let mut count = 0;
         let mut evict = |cached: &mut CachedReply, bytes: &mut u64| {
-            *bytes -= std::mem::take(&mut cached.reply).len() as u64;
+            *bytes -= cached.reply.len() as u64;
+            cached.reply = SmallBytes::new(&[]);
             count += 1;
         };
 
@@ -301,18 +302,19 @@ impl RetryCache {
 
     /// Returns the fingerprint of the command that has used this idempotency key.
     pub(crate) fn fingerprint_of(&self, key: &[u8]) -> Option<Fingerprint> {
-        self.keys.get(key).map(|entry| entry.fingerprint)
+        self.keys.get(&SmallBytes::new(key)).map(|entry| entry.fingerprint)
     }
 
     /// Returns whether a reply is cached under this idempotency key.
     pub fn contains_key(&self, key: &[u8]) -> bool {
-        self.keys.contains_key(key)
+        self.keys.contains_key(&SmallBytes::new(key))
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use bytes::Bytes;
     use proptest::prelude::*;
     use std::collections::BTreeSet;
 
@@ -324,7 +326,7 @@ mod tests {
     }
 
     fn cached(reply: u8, index: u64) -> Lookup {
-        Ok(Some(CachedReply { reply: vec![reply].into(), index }))
+        Ok(Some(CachedReply { reply: SmallBytes::new(&[reply]), index }))
     }
 
     fn key(name: impl Into<Bytes>, fingerprint: u8) -> IdempotencyKey {

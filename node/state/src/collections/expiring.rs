@@ -33,17 +33,21 @@ pub struct Expiring<K, V> {
 impl<K: Ord + Clone, V: Entry<K> + Clone> Expiring<K, V> {
     /// Inserts an entry, replacing any existing entry with the same key.
     pub fn insert(&mut self, key: K, entry: V) {
-        self.remove(&key);
+        let expires_at = entry.expires_at();
         self.bytes += entry.weight(&key);
-        self.expiry.insert((entry.expires_at(), key.clone()), ());
-        self.entries.insert(key, entry);
+
+        if let Some(previous) = self.entries.insert(key.clone(), entry) {
+            self.bytes -= previous.weight(&key);
+            self.expiry.remove_present(&(previous.expires_at(), key.clone()));
+        }
+        self.expiry.insert((expires_at, key), ());
     }
 
     /// Removes an entry, with its weight and its expiry index entry, and returns it.
     pub fn remove(&mut self, key: &K) -> Option<V> {
         let (key, entry) = self.entries.remove(key)?;
         self.bytes -= entry.weight(&key);
-        self.expiry.remove(&(entry.expires_at(), key));
+        self.expiry.remove_present(&(entry.expires_at(), key));
         Some(entry)
     }
 
@@ -56,7 +60,7 @@ impl<K: Ord + Clone, V: Entry<K> + Clone> Expiring<K, V> {
         let result = modify(entry, &mut self.bytes);
 
         if entry.expires_at() != old_deadline {
-            self.expiry.remove(&(old_deadline, key.clone()));
+            self.expiry.remove_present(&(old_deadline, key.clone()));
             self.expiry.insert((entry.expires_at(), key.clone()), ());
         }
         Some(result)
@@ -68,7 +72,7 @@ impl<K: Ord + Clone, V: Entry<K> + Clone> Expiring<K, V> {
         while self.next_expiry().is_some_and(|deadline| deadline <= now) {
             let ((_, key), ()) = self.expiry.pop_first().expect("an entry has expired");
             let (_, entry) =
-                self.entries.remove(&key).expect("the expiry index matches the entries");
+                self.entries.remove_present(&key).expect("the expiry index matches the entries");
             self.bytes -= entry.weight(&key);
         }
         count - self.len()

@@ -180,7 +180,9 @@ impl<K: Ord + Clone, V: Clone> Tree<K, V> {
     {
         let removed = Subtree::remove(&mut self.root, key)?;
         self.len -= 1;
-        if self.len == 0 {
+
+        // An empty leaf keeps its memory, because a session empties its tree with each command.
+        if self.len == 0 && matches!(*self.root, Subtree::Branch(_)) {
             *self = Self::default();
         }
 

@@ -155,8 +155,6 @@ impl<Id: Copy + Eq> ClientSession<Id> {
         loop {
             // Register for the notification before the checks, so that none is missed.
             let command_ended = self.command_ended.notified();
-            tokio::pin!(command_ended);
-            command_ended.as_mut().enable();
 
             if let Some(position) = self.with_sequence(|sequence| sequence.assign_next(session)) {
                 return Ok(Some(InFlightCommand { client: self, position }));

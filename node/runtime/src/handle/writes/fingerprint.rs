@@ -144,7 +144,9 @@ impl Handle {
         key: CallerKey,
         deadline: &Deadline,
     ) -> Result<AnyApplied, Error> {
-        let (encoded, unordered) = self.fingerprints_at(self.system.version(), &body, &key).await?;
+        // A state without versions saves the lock.
+        let version = if self.machine.state_version == 0 { 0 } else { self.system.version() };
+        let (encoded, unordered) = self.fingerprints_at(version, &body, &key).await?;
         let dedup = |fingerprint| Dedup::Keyed(IdempotencyKey { fingerprint, ..encoded.clone() });
 
         let mut preferred = key.supplied;
