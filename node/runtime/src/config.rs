@@ -154,8 +154,8 @@ pub struct Config {
     /// The maximum total size of the encoded commands in flight, in bytes. It must be at least
     /// [`command_bytes_max`](Self::command_bytes_max). Default: 64 MiB.
     pub waiting_bytes_max: usize,
-    /// The capacity of the queue through which proposals and reads reach the driver task. Default:
-    /// 4,096.
+    /// The maximum number of requests that wait for the driver task to receive them. Proposals and
+    /// each kind of read are counted separately. Default: 4,096.
     pub inbox_requests_max: usize,
 }
 

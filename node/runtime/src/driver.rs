@@ -12,13 +12,14 @@
 //!
 //! Only this task calls `Raft::step` and `Raft::poll`, so the core needs no lock.
 //!
-//! `Driver` itself only dispatches: here, in `request_dispatch`, `control_dispatch` and
+//! `Driver` itself only dispatches: here, in the modules named `*_dispatch`, and in
 //! `housekeeping`. Each folder is a part, whose one struct owns its state. A part takes the lower
 //! ones that it uses as parameters: `report`, `lifecycle`, `peers`, `requests`, `machine`, `log`,
 //! and last `context`, which holds the Raft core, the transport and the member's settings.
 
 mod context;
 mod control_dispatch;
+mod group_dispatch;
 mod housekeeping;
 mod idle_ticks;
 mod inbox;
@@ -36,7 +37,9 @@ pub use crate::cluster::control::CallError;
 pub(crate) use context::options::{DriverOptions, StartMode, UnknownDatabase};
 pub(crate) use housekeeping::interval_factor;
 pub(crate) use peers::removal_check::non_member_identity;
-pub(crate) use requests::pending::{DriverRequest, Proposal, ReadMode};
+pub(crate) use requests::proposals::Proposal;
+pub(crate) use requests::reads::ReadMode;
+pub(crate) use requests::request::DriverRequest;
 #[cfg(test)]
 pub(crate) use requests::rpc::OUTGOING_CALLS_MAX;
 pub use requests::rpc::{CallId, Cancellation, IncomingCall};
@@ -130,9 +133,8 @@ impl Driver {
         trace::iteration(&self.cx, self.machine.applier.applied());
 
         loop {
-            // While a batch of proposals is growing, let other tasks run so that they can add to
-            // it.
-            if self.requests.batcher.is_yielding() {
+            // While a group of proposals is growing, let other tasks run, so that they can join it.
+            if self.requests.open.is_yielding() {
                 tokio::task::yield_now().await;
             }
 
@@ -142,20 +144,21 @@ impl Driver {
                 biased;
                 () = next_tick(&mut timer, pause) => LoopInput::Tick,
                 input = self.inbox.recv() => input,
-                // While a batch is growing, this always-ready branch keeps the loop from blocking.
-                () = async {}, if self.requests.batcher.is_yielding() => LoopInput::Yielded,
+                // While a group is growing, this always-ready branch keeps the loop from blocking.
+                () = async {}, if self.requests.open.is_yielding() => LoopInput::Yielded,
             };
 
             // The ticks that have passed must not count as time after the input.
             let started_at = Instant::now();
             self.pass_idle_ticks(timer.take_idle_ticks(started_at));
-            if matches!(first_input, LoopInput::Tick) {
+            self.requests.open.is_tick = matches!(first_input, LoopInput::Tick);
+            if self.requests.open.is_tick {
                 timer.on_deadline(started_at);
             }
 
             self.handle_input(first_input)?;
             let drained = self.drain_inputs()?;
-            self.requests.propose_batch(&mut self.cx, &self.log.writer);
+            self.start_due_proposals();
             self.process_output()?;
 
             self.cx.metrics.record_iteration(started_at, 1 + drained);
@@ -336,6 +339,9 @@ impl Driver {
 
         let mut output = std::mem::take(&mut self.output);
         loop {
+            // The previous pass may have confirmed the reads for which the open group was waiting.
+            self.start_due_reads();
+
             let has_work = self.cx.raft.poll(&mut output);
             if let Some(metadata) = output.metadata.take() {
                 self.log.save_metadata(&self.cx, metadata);
@@ -388,7 +394,7 @@ impl Driver {
         self.output = output;
         self.housekeeping.observe_core(&mut self.cx);
 
-        if !self.requests.batcher.expects_entries(&self.machine.applier) {
+        if !self.requests.expects_entries(&self.machine.applier) {
             self.announce_commits();
         }
 
@@ -424,9 +430,9 @@ impl Driver {
         self.machine.applier.apply_committed(
             &self.cx,
             &mut self.log.writer,
-            &mut self.requests.pending,
+            &mut self.requests.proposals,
         )?;
-        self.requests.pending.release_reads(&self.machine.applier);
+        self.requests.reads.release(&self.machine.applier);
         Ok(())
     }
 
@@ -520,7 +526,7 @@ impl Driver {
                     && !self.machine.applier.is_database_lost()
                 {
                     self.cx.system.on_committed(last);
-                    self.requests.pending.fail_covered_by_snapshot(last);
+                    self.requests.proposals.fail_covered_by_snapshot(last);
                 }
             }
             DiskEvent::SnapshotVerified(result) => {
@@ -555,8 +561,8 @@ impl Driver {
         self.cx.system.on_committed(last);
         self.machine.restore(snapshot);
 
-        self.requests.pending.fail_covered_by_snapshot(last);
-        self.requests.pending.release_reads(&self.machine.applier);
+        self.requests.proposals.fail_covered_by_snapshot(last);
+        self.requests.reads.release(&self.machine.applier);
 
         // A snapshot that contains a whole database is replaced at once by one without it, which
         // saves disk space.

@@ -1,8 +1,8 @@
 //! [`Node`], the handle through which an application uses a running member.
 //!
 //! A handle owns no Raft state. Each method sends a `DriverRequest` to the driver (the task that
-//! runs Raft for the member) and waits for the response. Where a retry is safe, the method retries
-//! until its deadline.
+//! runs Raft for the member) and waits for the response. Concurrent proposals or reads share one
+//! such request. Where a retry is safe, the method retries until its deadline.
 //!
 //! Generic code is compiled again for each state machine. `Node<S>` therefore only converts
 //! commands, replies and closures, and leaves all other work to a [`Handle`].
@@ -419,8 +419,8 @@ mod tests {
     async fn full_inbox_after_unknown_outcome_is_not_busy() {
         for failure in [RequestError::Refused, RequestError::Unknown] {
             let respond = |request| {
-                let DriverRequest::Propose(proposal) = request else { panic!() };
-                proposal.reply.fail(failure);
+                let DriverRequest::Propose(group) = request else { panic!() };
+                crate::driver::Proposal::fail_all(group.close(), failure);
             };
             let result =
                 with_mock_driver(1, respond, async |node| node.handle.propose_no_op().await);

@@ -66,6 +66,8 @@ holm_raft_core::mutations! {
     SegmentCreatedByDriver,
     /// A follower serves a linearizable read at its own commit index, without ReadIndex.
     ReadAtTheOwnCommit,
+    /// A read joins a group whose read index was already requested.
+    ReadJoinsRequestedGroup,
     /// A snapshot is installed without its table of idempotency keys.
     SnapshotWithoutRetries,
     /// A snapshot is installed without its client sessions.

@@ -27,6 +27,7 @@ mod expiry;
 mod failover;
 mod first_start;
 mod full_cluster;
+mod groups;
 mod idle;
 mod leadership;
 mod learners;

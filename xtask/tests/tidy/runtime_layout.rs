@@ -28,7 +28,8 @@ fn check(module: &str, top: &str, parts: &str, shared: impl Fn(&str) -> bool) {
 
 #[test]
 fn driver_imports_run_one_way() {
-    let top = "open housekeeping control_dispatch request_dispatch inbox idle_ticks tick_timer";
+    let top = "open housekeeping control_dispatch group_dispatch request_dispatch inbox \
+               idle_ticks tick_timer";
     check("driver", top, "report lifecycle peers requests machine log context", |_| false);
 }
 

@@ -140,7 +140,6 @@ impl Driver {
     /// is due.
     pub(super) fn tick(&mut self) -> Result<(), Stop> {
         self.cx.schedule.count_tick();
-        self.requests.batcher.on_tick();
         let is_housekeeping_due = self.cx.schedule.take_due();
         if is_housekeeping_due {
             self.finish_restore()?;
@@ -168,7 +167,7 @@ impl Driver {
         }
 
         // The announcement to the peers has the state machine's health, and whether callers wait.
-        if self.machine.applier.has_watchers() || self.requests.pending.has_reads() {
+        if self.machine.applier.has_watchers() || self.requests.has_reads() {
             self.peers.links.on_caller(&self.cx);
         }
         self.peers.links.report(&self.cx);
@@ -226,7 +225,7 @@ impl Driver {
         let elapsed_ticks = self.cx.ticks() - self.housekeeping.expired_at;
         if elapsed_ticks >= EXPIRY_TICKS {
             self.housekeeping.expired_at = self.cx.ticks();
-            self.requests.pending.expire_requests(&mut self.cx, now);
+            self.requests.expire(&mut self.cx);
             self.requests.rpc.expire_calls(&self.cx, now);
             self.machine.snapshots.release_sent_snapshots(&self.cx, &self.log.writer);
 
@@ -236,7 +235,7 @@ impl Driver {
             }
         }
 
-        if self.requests.pending.has_reads()
+        if self.requests.has_reads()
             || self.requests.rpc.has_calls()
             || self.machine.snapshots.is_sending()
         {
@@ -257,7 +256,7 @@ impl Driver {
 
         self.cx.publish_first_epoch();
         self.machine.restore(snapshot);
-        self.requests.pending.release_reads(&self.machine.applier);
+        self.requests.reads.release(&self.machine.applier);
         Ok(())
     }
 }

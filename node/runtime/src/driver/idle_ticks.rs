@@ -117,8 +117,8 @@ impl Driver {
 
     /// Whether this member waits for something that ticks retry or time out.
     fn has_unfinished_work(&self) -> bool {
-        self.requests.pending.has_proposals()
-            || self.requests.pending.has_reads()
+        self.requests.has_proposals()
+            || self.requests.has_reads()
             || self.cx.problem.is_some()
             || self.cx.is_stopping()
     }

@@ -4,7 +4,7 @@
 //! queues that have received something are polled.
 
 use super::context::DiskEvent;
-use super::requests::pending::DriverRequest;
+use super::requests::request::DriverRequest;
 use crate::state::applier::Report;
 use holm_raft_core::Body;
 use holm_transport::{Inbound, WakeFilter};

@@ -24,7 +24,7 @@ use super::peers::access::PeerAccess;
 use super::peers::fetch::Fetcher;
 use super::report::status::Reporter;
 use super::requests::Requests;
-use super::requests::pending::DriverRequest;
+use super::requests::request::DriverRequest;
 use crate::cluster::member_info::epoch_of;
 use crate::cluster::report::SharedReport;
 use crate::cluster::status::Status;

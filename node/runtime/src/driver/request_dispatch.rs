@@ -2,37 +2,35 @@
 
 use super::Driver;
 use super::context::SecretsUse;
-use super::lifecycle::phases::{Handling, InputKind};
+use super::lifecycle::phases::InputKind;
 use super::machine::Machine;
 use super::machine::snapshots;
 use super::peers::negotiation;
 use super::requests::Requests;
-use super::requests::pending::{DriverRequest, Proposal};
+use super::requests::request::DriverRequest;
 use super::requests::rpc::RpcCaller;
 use crate::cluster::capabilities::Capability;
 use crate::cluster::control::{Call, CallError};
 use crate::cluster::error::Error;
 use crate::config::stop::Stop;
-use crate::state::reply::RequestError;
+use crate::state::reply::Watcher;
 use bytes::Bytes;
-use holm_raft_core::{Index, NodeId, bug};
+use holm_raft_core::{Index, NodeId};
 use holm_transport::KeyRing;
 use tokio::sync::oneshot;
 
 impl Driver {
     /// Dispatches a request from a node handle.
     pub(super) fn on_request(&mut self, request: DriverRequest) -> Result<(), Stop> {
-        let Some(request) = self.admit(request) else { return Ok(()) };
         if waits_for_commits(&request) {
             self.peers.links.on_caller(&self.cx);
         }
 
         // Sending a reply fails only if the caller has stopped waiting.
         match request {
-            DriverRequest::Propose(proposal) => self.on_proposal(proposal),
-            DriverRequest::Read { .. }
-            | DriverRequest::ReadLocal { .. }
-            | DriverRequest::Watch(_) => self.on_read(request),
+            DriverRequest::Propose(group) => self.on_proposals(group),
+            DriverRequest::Read(mode, group) => self.on_reads(mode, group),
+            DriverRequest::Watch(watcher) => self.on_watch(watcher),
 
             // A caller that has timed out can see the result in the status.
             DriverRequest::ChangeSecrets { ring, reply } => {
@@ -84,53 +82,19 @@ impl Driver {
             }
             DriverRequest::ReleaseSpace(reply) => self.machine.snapshots.request(Index(0), reply),
             DriverRequest::MeasureDisk(reply) => snapshots::measure_disk(&self.cx, reply),
-            DriverRequest::Shutdown => self.cx.begin_shutdown(Stop::Shutdown),
+            DriverRequest::Shutdown => self.begin_shutdown(),
             #[cfg(all(any(test, feature = "testing"), not(madsim)))]
             DriverRequest::Kill => return Err(Stop::Fault("it was killed by the test".into())),
         }
         Ok(())
     }
 
-    /// Starts a read or a watch.
-    fn on_read(&mut self, request: DriverRequest) {
-        let applier = &self.machine.applier;
-        let pending = &mut self.requests.pending;
-        match request {
-            DriverRequest::Read { mode, deadline, serve } => {
-                bug!(ReadAtTheOwnCommit => applier.read(serve); return);
-                pending.start_read(&mut self.cx, mode, deadline, serve);
-            }
-            DriverRequest::ReadLocal { from, deadline, serve } => {
-                pending.start_local_read(&mut self.cx, applier, from, deadline, serve);
-            }
-            DriverRequest::Watch(watcher) => applier.watch(watcher),
-            _ => unreachable!("only reads are dispatched here"),
+    fn on_watch(&mut self, watcher: Box<dyn Watcher>) {
+        if self.startup.lifecycle.handles(InputKind::LocalRead) {
+            self.machine.applier.watch(watcher);
+        } else {
+            self.requests.deferred.push_watcher(watcher);
         }
-    }
-
-    /// Returns the request if it can be handled now, and otherwise fails or defers it.
-    fn admit(&mut self, request: DriverRequest) -> Option<DriverRequest> {
-        let kind = match request {
-            DriverRequest::Propose(_) | DriverRequest::Read { .. } => InputKind::QuorumRequest,
-            DriverRequest::ReadLocal { .. } | DriverRequest::Watch(_) => InputKind::LocalRead,
-            _ => return Some(request),
-        };
-
-        // Watches have their own limit. Callers retry after `Refused`, as they do without a leader.
-        let is_busy = !matches!(request, DriverRequest::Watch(_))
-            && self.requests.is_at_capacity(&mut self.cx, &self.machine.applier);
-
-        // A fetched copy of the state would cover the command, and so lose its reply.
-        let awaits_copy = matches!(request, DriverRequest::Propose(_))
-            && self.machine.applier.has_other_initial_state();
-        match self.startup.lifecycle.handling(kind) {
-            _ if is_busy => request.fail(RequestError::Busy),
-            _ if awaits_copy => request.fail(RequestError::Refused),
-            Handling::Refuse => request.fail(RequestError::Refused),
-            Handling::Defer => self.requests.deferred.push(request),
-            Handling::Handle => return Some(request),
-        }
-        None
     }
 
     /// Whether the followers' proposals must wait for the cluster's initial state version.
@@ -144,7 +108,7 @@ impl Driver {
             self.requests.deferred.release_readers(
                 &mut self.cx,
                 &self.machine.applier,
-                &mut self.requests.pending,
+                &mut self.requests.reads,
             );
         }
 
@@ -193,21 +157,6 @@ impl Driver {
         }
     }
 
-    /// Adds a proposal to the next batch, unless this member could not reply to it.
-    fn on_proposal(&mut self, proposal: Proposal) {
-        if self.log.writer.is_disk_full() {
-            // An entry that cannot be written to the local log cannot be applied locally either.
-            proposal.reply.fail(RequestError::DiskFull);
-        } else if self.cx.is_stopping() || self.cx.raft.has_diverged() || self.cx.is_state_blocked()
-        {
-            // A stopping member would exit before it could respond. A diverged member, whose
-            // committed log contradicts the leader's, would never apply the entry.
-            proposal.reply.fail(RequestError::Refused);
-        } else {
-            self.requests.batcher.push(proposal);
-        }
-    }
-
     /// Replaces the cluster secrets. The status lists their ids only if they are used for links.
     fn change_secrets(&mut self, ring: KeyRing) -> Result<(), Error> {
         if self.cx.change_secrets(ring)? == SecretsUse::Links {
@@ -219,6 +168,6 @@ impl Driver {
 
 /// Whether the response to a request depends on how soon this member learns of commits.
 const fn waits_for_commits(request: &DriverRequest) -> bool {
-    use DriverRequest::{Propose, Read, ReadLocal, Watch};
-    matches!(request, Propose(_) | Read { .. } | ReadLocal { .. } | Watch(_))
+    use DriverRequest::{Propose, Read, Watch};
+    matches!(request, Propose(_) | Read(..) | Watch(_))
 }

@@ -1,65 +1,110 @@
 //! The requests of local callers and of peers, from their arrival to their response.
 
-pub(crate) mod batching;
 pub(crate) mod commit_notifications;
 pub(crate) mod deferred;
 pub(crate) mod forwarding;
+pub(crate) mod group;
 pub(crate) mod membership;
 pub(crate) mod memory_budget;
-pub(crate) mod pending;
+pub(crate) mod open_groups;
+pub(crate) mod proposals;
+pub(crate) mod reads;
+pub(crate) mod request;
 pub(crate) mod rpc;
 
 use crate::cluster::control::Callers;
 use crate::driver::context::Context;
-use crate::driver::log::writer::LogWriter;
 use crate::driver::machine::applier::ApplierHandle;
-use batching::Batcher;
 use commit_notifications::CommitNotifications;
 use deferred::DeferredRequests;
 use forwarding::Forwarder;
-use holm_raft_core::{Body, Index, MemberId, Message, Output, PeerLink};
+use holm_raft_core::limit::{self, Limit};
+use holm_raft_core::{Body, Index, Input, MemberId, Message, Output, PeerLink};
 use membership::PendingChanges;
-use pending::PendingRequests;
+use open_groups::OpenGroups;
+use proposals::Proposals;
+use reads::Reads;
 use rpc::Rpc;
+use tokio::time::Instant;
 
 #[derive(Default)]
 pub(crate) struct Requests {
-    pub(crate) pending: PendingRequests,
+    pub(crate) open: OpenGroups,
+    pub(crate) proposals: Proposals,
+    pub(crate) reads: Reads,
     pub(crate) deferred: DeferredRequests,
-    pub(crate) batcher: Batcher,
     pub(crate) forwarder: Forwarder,
     pub(crate) commit_notifications: CommitNotifications,
     pub(crate) membership: PendingChanges,
     pub(crate) rpc: Rpc,
+    /// The tick at which abandoned requests were last purged to free capacity.
+    purged_at: u64,
 }
 
 impl Requests {
-    /// Whether no further caller may wait.
-    pub(crate) fn is_at_capacity(&mut self, cx: &mut Context, applier: &ApplierHandle) -> bool {
-        let queued = self.batcher.len() + applier.waiting_callers() + self.deferred.read_count();
-        self.pending.is_at_limit(cx, queued)
+    /// Returns how many of `wanted` further callers may wait, by `waiting_requests_max`. At the
+    /// limit, first purges abandoned requests, at most once per tick.
+    pub(crate) fn admissible_count(
+        &mut self,
+        cx: &mut Context,
+        applier: &ApplierHandle,
+        wanted: usize,
+    ) -> usize {
+        let count_max = limit::value(Limit::WaitingRequests, cx.config.waiting_requests_max);
+        if self.waiting_callers(applier) + wanted > count_max && self.purged_at != cx.ticks() {
+            self.purged_at = cx.ticks();
+            self.expire(cx);
+        }
+
+        let count = self.waiting_callers(applier);
+        let free = count_max.saturating_sub(count);
+        limit::record_usage(Limit::WaitingRequests, || count);
+        limit::is_hit(Limit::WaitingRequests, wanted > free);
+        wanted.min(free)
+    }
+
+    fn waiting_callers(&self, applier: &ApplierHandle) -> usize {
+        let reads = self.reads.count() + self.deferred.read_count();
+        self.proposals.count() + reads + applier.waiting_callers()
+    }
+
+    /// Fails the requests whose caller has timed out or disconnected, and removes them from the
+    /// Raft core.
+    pub(crate) fn expire(&mut self, cx: &mut Context) {
+        let now = Instant::now();
+        for number in self.proposals.expire(now).into_iter().chain(self.reads.expire(now)) {
+            cx.raft.step(Input::Forget { number });
+        }
     }
 
     /// Whether a local caller's proposal has yet to reach the applier.
-    pub(crate) fn has_proposals(&self) -> bool {
-        self.pending.has_proposals() || self.batcher.len() > 0
+    pub(crate) const fn has_proposals(&self) -> bool {
+        self.proposals.count() > 0 || self.open.proposals.is_some()
     }
 
-    /// Proposes the current batch, unless it is still growing.
-    pub(crate) fn propose_batch(&mut self, cx: &mut Context, log: &LogWriter) {
-        self.batcher.propose_batch(cx, log, &mut self.pending);
+    /// Whether a read has yet to reach the applier.
+    pub(crate) const fn has_reads(&self) -> bool {
+        self.reads.count() > 0 || self.open.reads.is_some()
+    }
+
+    /// Returns whether new entries are likely to follow before the next tick, and to carry the
+    /// commit index. That is so while a group of proposals is open, or while callers are receiving
+    /// replies, because most callers then propose again.
+    pub(crate) fn expects_entries(&self, applier: &ApplierHandle) -> bool {
+        let is_replying = applier.is_behind() && applier.waiting_callers() > 0;
+        !self.open.is_tick && (is_replying || self.open.proposals.is_some())
     }
 
     /// Passes the outcomes of proposals, membership changes and reads to their callers.
     pub(crate) fn deliver(&mut self, cx: &Context, applier: &ApplierHandle, output: &mut Output) {
         for (number, outcome) in output.proposals.drain(..) {
-            self.pending.on_proposal_outcome(number, outcome);
+            self.proposals.on_proposal_outcome(number, outcome);
         }
         for (number, changed) in output.changes.drain(..) {
             self.membership.on_change_result(cx, number, changed);
         }
         for (number, index) in output.reads.drain(..) {
-            self.pending.on_read_index(applier, number, index);
+            self.reads.on_read_index(applier, number, index);
         }
     }
 
@@ -93,7 +138,7 @@ impl Requests {
         // Requests and responses in transit may have been lost with the connection.
         self.rpc.fail_calls_to(peer.node);
         if cx.raft.leader() == Some(peer) {
-            self.pending.retry_forwarded();
+            self.proposals.retry_forwarded();
         }
     }
 
@@ -101,11 +146,11 @@ impl Requests {
     pub(crate) fn advance(&mut self, cx: &Context, to_leader: Option<&PeerLink>, now: u64) {
         self.deferred.remove_abandoned();
         if let Some(link) = to_leader {
-            self.pending.retry_lost(link, now);
+            self.proposals.retry_lost(link, now);
         }
 
         // The timeouts of a proposal depend on whether the links are transmitting.
-        if self.pending.has_proposals() {
+        if self.has_proposals() {
             cx.schedule.wake_for_sample();
         }
     }

@@ -17,6 +17,7 @@ use crate::handle::member::BackupState;
 use crate::handle::member::Shared;
 use crate::handle::member::deadline::Settings;
 use crate::handle::member::machine::Machine;
+use crate::handle::member::sending::GroupQueues;
 use crate::handle::writes::admission::spawn_limit_monitor;
 use crate::handle::{Handle, Node, WeakHandle};
 use crate::state::applier::AnyReplica;
@@ -356,6 +357,7 @@ impl StartOptions {
         let clock = Arc::clone(&env.clock);
         let entropy = Arc::clone(&env.entropy);
         let command_budget = MemoryBudget::new(Limit::WaitingBytes, config.waiting_bytes_max);
+        let groups = GroupQueues::new(config.inbox_requests_max);
         let cluster = config.cluster.clone();
         let links = config.topology.links.clone();
         let join_server = JoinServer::new(&config);
@@ -388,6 +390,7 @@ impl StartOptions {
             clock,
             entropy,
             system,
+            groups,
             command_budget,
             backups,
             watch_budget: MemoryBudget::new(Limit::Watches, watches_max),

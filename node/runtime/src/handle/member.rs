@@ -3,6 +3,7 @@
 pub(crate) mod calls;
 pub(crate) mod deadline;
 pub(crate) mod machine;
+pub(crate) mod sending;
 
 use crate::StateMachine;
 use crate::cluster::diagnosis::baselines::Baselines;
@@ -26,7 +27,6 @@ use crate::state::system;
 use deadline::Settings;
 use holm_raft_core::MemberId;
 use holm_raft_core::bug;
-use holm_raft_core::limit::{self, Limit};
 use holm_transport::KeyRing;
 use machine::Machine;
 use std::marker::PhantomData;
@@ -66,6 +66,7 @@ pub struct Shared {
     /// The system state as applied on this member: Holm's own replicated data, such as claims,
     /// tickets and session keys.
     pub(crate) system: Arc<system::SharedState>,
+    pub(super) groups: sending::GroupQueues,
     /// Limits the total size of the commands that wait for a reply.
     pub(super) command_budget: Arc<MemoryBudget>,
     /// The state that [`backup`](Node::backup) needs.
@@ -217,31 +218,6 @@ impl Handle {
         let (reply, response) = oneshot::channel();
         self.requests.send(request(reply)).await.map_err(|_| self.stopped_error())?;
         response.await.map_err(|_| self.stopped_error())
-    }
-
-    /// Queues a request for the driver without waiting. Fails if the queue is full or the member
-    /// has stopped, or if the member is a witness and the request needs the data.
-    pub(crate) fn send_request(&self, request: DriverRequest) -> Result<(), Error> {
-        use DriverRequest::{Copy, Membership, Propose, Read, ReadLocal};
-        if let Propose(_) | Read { .. } | ReadLocal { .. } | Copy { .. } | Membership { .. } =
-            request
-        {
-            self.require_data()?;
-        }
-
-        bug!(BusyWithoutCause => if self.random().is_multiple_of(200) {
-            return Err(Error::Busy { limit: Limit::InboxRequests.name() });
-        });
-        bug!(StoppedWithoutCause => if self.random().is_multiple_of(200) {
-            return Err(self.stopped_error());
-        });
-        self.requests.try_send(request).map_err(|error| match error {
-            mpsc::error::TrySendError::Full(_) => {
-                limit::record_hit(Limit::InboxRequests);
-                Error::Busy { limit: Limit::InboxRequests.name() }
-            }
-            mpsc::error::TrySendError::Closed(_) => self.stopped_error(),
-        })
     }
 
     /// Converts a caller's deadline to a time on the member's clock, in milliseconds.

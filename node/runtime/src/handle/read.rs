@@ -5,6 +5,8 @@
 //! watch sends its closure with each call of [`Watch::next`], and gets the closure back together
 //! with the result.
 
+mod shared;
+
 use crate::StateMachine;
 use crate::cluster::error::Error;
 use crate::cluster::problem::StateProblem;
@@ -12,16 +14,17 @@ use crate::driver::requests::memory_budget::{MemoryBudget, Reservation};
 use crate::driver::{DriverRequest, ReadMode};
 use crate::handle::member::machine::downcast;
 use crate::handle::{Deadline, Handle, Node};
-use crate::state::reply::{AnyRead, ReadAttempt, RequestError, Watcher};
+use crate::state::reply::{ReadAttempt, RequestError, Watcher};
 use crate::state::system::{LogPosition, State};
 use holm_raft_core::Index;
 use holm_raft_core::limit::Limit;
+use shared::{AwaitedRead, Reader};
 use std::any::Any;
 use std::fmt;
 use std::future::poll_fn;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::thread;
 use std::time::Duration;
@@ -229,11 +232,10 @@ impl Handle {
         timeout: Duration,
         read: F,
     ) -> Result<ReadResult<R>, Error> {
-        let (shared, response) = SharedRead::new(read);
-        let index = self
-            .read_with_retries(consistency, timeout, Arc::clone(&shared) as _, response)
-            .await?;
-        Ok(ReadResult { value: shared.take_value(), index })
+        let reader = Reader::new(read);
+        let index =
+            self.read_with_retries(consistency, timeout, Arc::clone(&reader.0) as _).await?;
+        Ok(ReadResult { value: reader.take_value(), index })
     }
 
     /// Makes attempts until one has run the closure, and returns the index of the state it saw.
@@ -241,170 +243,63 @@ impl Handle {
         &self,
         consistency: Consistency,
         timeout: Duration,
-        read: Arc<dyn AnyRead>,
-        mut response: oneshot::Receiver<Index>,
+        read: Arc<dyn AwaitedRead>,
     ) -> Result<Index, Error> {
-        let deadline = Deadline::new(timeout);
-
         let mode = match consistency {
             Consistency::Linearizable => ReadMode::ReadIndex,
             Consistency::Lease => ReadMode::Lease,
-            Consistency::Local => {
-                // Index 0 is always applied, so the read needs no particular entry.
-                return self.read_at_index(Index(0), &deadline, response, read).await;
-            }
-            Consistency::From(index) => {
-                return self.read_at_index(index, &deadline, response, read).await;
-            }
+            // Index 0 is always applied, so the read needs no particular entry.
+            Consistency::Local => ReadMode::Local(Index(0)),
+            Consistency::From(index) => ReadMode::Local(index),
         };
+        let is_local = matches!(mode, ReadMode::Local(_));
+        let deadline = Deadline::new(timeout);
 
+        let mut number = 0;
         loop {
             // Each attempt has a short deadline, so that a lost ReadIndex request is repeated well
             // before the caller's timeout.
-            let attempt = self.attempt_within(&deadline);
-            let (serve, failure_receiver) = ReadAttempt::new(Arc::clone(&read));
-            let deadline_ms = self.clock_deadline_ms(&attempt);
-            self.send_request(DriverRequest::Read { mode, deadline: deadline_ms, serve })?;
+            let attempt = if is_local { &deadline } else { &self.attempt_within(&deadline) };
+            self.send_read(
+                mode,
+                ReadAttempt::new(Arc::clone(&read) as _, number, attempt.expires_at),
+            )?;
 
-            let failure =
-                match attempt.run(await_result(&*read, &mut response, failure_receiver)).await {
-                    Some(Ok(index)) => return Ok(index),
-                    Some(Err(Some(failure))) => failure,
-                    // A failure without a reason means that the member has stopped.
-                    Some(Err(None)) => return Err(self.wait_for_stop_error().await),
-                    // This attempt has timed out. `Refused` is the only failure that is retried.
-                    None => RequestError::Refused,
-                };
-
-            if failure != RequestError::Refused || !self.pause_before_retry(&deadline).await {
-                // Without a leader, a busy state machine is not the cause.
-                let has_leader = self.status.borrow().leader.is_some();
-                return Err(if has_leader {
-                    self.read_error(&deadline, failure)
-                } else {
-                    self.request_error(&deadline, failure)
-                });
-            }
-        }
-    }
-
-    /// Runs the read closure once this member has applied the index `from`. Contacts no other
-    /// member.
-    async fn read_at_index(
-        &self,
-        from: Index,
-        deadline: &Deadline,
-        mut response: oneshot::Receiver<Index>,
-        read: Arc<dyn AnyRead>,
-    ) -> Result<Index, Error> {
-        let (serve, failure_receiver) = ReadAttempt::new(Arc::clone(&read));
-        self.send_request(DriverRequest::ReadLocal {
-            from,
-            deadline: self.clock_deadline_ms(deadline),
-            serve,
-        })?;
-
-        let failure =
-            match deadline.run(await_result(&*read, &mut response, failure_receiver)).await {
+            let failure = match attempt.run(poll_fn(|task| read.poll_outcome(number, task))).await {
                 Some(Ok(index)) => return Ok(index),
                 Some(Err(Some(failure))) => failure,
                 // A failure without a reason means that the member has stopped.
                 Some(Err(None)) => return Err(self.wait_for_stop_error().await),
-                // A timeout. `Refused` is reported as `Error::Unavailable`.
+                // This attempt has timed out. `Refused` is the only failure that is retried.
                 None => RequestError::Refused,
             };
 
-        // A busy state machine can be the cause only if the entry was ready to be applied.
-        let is_committed = from.0 <= self.status.borrow().commit;
-        if is_committed {
-            Err(self.read_error(deadline, failure))
-        } else {
-            Err(self.request_error(deadline, failure))
+            let may_retry = !is_local && failure == RequestError::Refused;
+            if !may_retry || !self.pause_before_retry(&deadline).await {
+                return Err(self.read_error(mode, &deadline, failure));
+            }
+            number += 1;
         }
     }
 
     /// Like `request_error`, but also names a state machine that was busy for most of the wait.
-    fn read_error(&self, deadline: &Deadline, failure: RequestError) -> Error {
+    fn read_error(&self, mode: ReadMode, deadline: &Deadline, failure: RequestError) -> Error {
         /// Ordinary work can keep a state machine busy for a shorter time.
         const BUSY_MIN: Duration = Duration::from_millis(100);
 
+        // A busy state machine can be the cause only if the read could otherwise have run.
+        let was_ready = match mode {
+            ReadMode::Local(from) => from.0 <= self.status.borrow().commit,
+            ReadMode::ReadIndex | ReadMode::Lease => self.status.borrow().leader.is_some(),
+        };
+
         let busy = Duration::from_millis(self.report.read().applier_busy_ms);
         match self.request_error(deadline, failure) {
-            Error::Unavailable { waited } if busy > BUSY_MIN.max(waited / 2) => {
+            Error::Unavailable { waited } if was_ready && busy > BUSY_MIN.max(waited / 2) => {
                 Error::StateUnavailable { problem: StateProblem::Stalled }
             }
             error => error,
         }
-    }
-}
-
-/// Waits until any attempt has run the closure, or the current attempt has failed. Returns
-/// `Err(None)` if the member has stopped.
-async fn await_result(
-    read: &dyn AnyRead,
-    response: &mut oneshot::Receiver<Index>,
-    failure_receiver: oneshot::Receiver<RequestError>,
-) -> Result<Index, Option<RequestError>> {
-    let attempt_result = tokio::select! {
-        biased;
-        index = &mut *response => return index.map_err(|_| None),
-        failure = failure_receiver => failure,
-    };
-
-    match attempt_result {
-        Ok(failure) => Err(Some(failure)),
-        // The driver has stopped and dropped the attempt.
-        Err(_) if read.is_waiting() => Err(None),
-        // The closure is running or has just finished.
-        Err(_) => response.await.map_err(|_| None),
-    }
-}
-
-/// A caller's read closure, shared between all attempts of the read. The first attempt that is
-/// served runs the closure, even if the caller has started a later attempt.
-pub(crate) struct SharedRead<F, R>(Mutex<ReadSlots<F, R>>);
-
-struct ReadSlots<F, R> {
-    /// The closure until it runs, and the channel that then receives the state's index.
-    pending: Option<(F, oneshot::Sender<Index>)>,
-    result: Option<thread::Result<R>>,
-}
-
-impl<F: FnOnce(&dyn Any) -> R, R> SharedRead<F, R> {
-    pub(crate) fn new(read: F) -> (Arc<Self>, oneshot::Receiver<Index>) {
-        let (sender, response) = oneshot::channel();
-        let slots = ReadSlots { pending: Some((read, sender)), result: None };
-        (Arc::new(Self(Mutex::new(slots))), response)
-    }
-
-    /// Returns the result of the closure, or resumes its panic.
-    fn take_value(&self) -> R {
-        let result = self.lock().result.take();
-        or_resume_panic(result.expect("the closure has run"))
-    }
-
-    fn lock(&self) -> MutexGuard<'_, ReadSlots<F, R>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
-impl<F: FnOnce(&dyn Any) -> R + Send, R: Send> AnyRead for SharedRead<F, R> {
-    fn run(&self, state: &dyn Any, index: Index) {
-        let Some((read, sender)) = self.lock().pending.take() else { return };
-        if sender.is_closed() {
-            return;
-        }
-
-        // The closure runs outside the lock, so that a slow one can't block the driver.
-        let result = catch_panic(|| read(state));
-        self.lock().result = Some(result);
-
-        // Sending fails if the caller has stopped waiting.
-        let _ = sender.send(index);
-    }
-
-    fn is_waiting(&self) -> bool {
-        self.lock().pending.as_ref().is_some_and(|(_, sender)| !sender.is_closed())
     }
 }
 

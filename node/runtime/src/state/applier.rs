@@ -17,7 +17,7 @@ use crate::state::envelope::{Body, Dedup, Envelope};
 use crate::state::replica::database::Home;
 use crate::state::replica::frozen::EncodeFn;
 use crate::state::replica::{Replica, ReplicaError};
-use crate::state::reply::{ProposalResult, Proposer, ReadAttempt, Watcher};
+use crate::state::reply::{ProposalResult, Proposer, ReadAttempt, Response, Watcher};
 use bytes::Bytes;
 use holm_raft_core::limit::{self, Limit};
 use holm_raft_core::{EntryId, Index, LogTime, SnapshotMeta, bug};
@@ -41,8 +41,8 @@ const VIEW_MS_MAX: u64 = 60_000;
 /// A work item that the driver sends to the applier.
 pub(crate) enum Work {
     Apply(Batch),
-    /// Run a read against the current state.
-    Read(ReadAttempt),
+    /// Run a group of reads, which is not empty, against the current state.
+    Read(std::vec::IntoIter<ReadAttempt>),
     /// Poll a watcher once this index is applied, and again after each change, until the watcher
     /// stops waiting.
     Watch(Index, Box<dyn Watcher>),
@@ -211,6 +211,8 @@ impl<S: StateMachine> AnyReplica for Replica<S> {
             watchers: Vec::new(),
             uncommitted: Vec::new(),
             needs_snapshot: false,
+            unfinished: None,
+            relay: None,
             channels,
         };
         tokio::task::spawn(applier.run())
@@ -227,6 +229,10 @@ struct Applier<S: StateMachine> {
     uncommitted: Vec<(Proposer, ProposalResult<S::Reply>)>,
     /// Whether a replay has ended at a missing receipt.
     needs_snapshot: bool,
+    /// The rest of a group of reads that has turned out to be slow. It is the next work item.
+    unfinished: Option<Work>,
+    /// While the applier runs on a blocking thread, its task wakes the callers.
+    relay: Option<mpsc::UnboundedSender<Response>>,
     channels: Channels,
 }
 
@@ -241,6 +247,7 @@ impl<S: StateMachine> Applier<S> {
     /// Processes work until the driver closes the channel. Each work item runs inline on the async
     /// runtime, or on a blocking thread if the item may be slow.
     async fn run(mut self) {
+        let (relay, mut responses) = mpsc::unbounded_channel();
         let mut pace = Pace::Quick;
         let mut next = self.channels.work.recv().await;
         while let Some(work) = next.take() {
@@ -256,6 +263,7 @@ impl<S: StateMachine> Applier<S> {
             crate::config::blocking::simulate_hang("hang-applier").await;
 
             if pace == Pace::Slow || self.may_block(&work) {
+                self.relay = Some(relay.clone());
                 #[allow(
                     deprecated,
                     reason = "the simulator's tokio deprecates `spawn_blocking` and runs the closure inline"
@@ -266,10 +274,12 @@ impl<S: StateMachine> Applier<S> {
                 });
                 // If the work panicked, the state is lost. Returning closes the `reports` channel,
                 // which tells the driver task that the applier has ended.
-                let Ok(result) = blocking.await else { return };
+                let Ok(result) = relay_until(blocking, &mut responses).await else { return };
                 (self, pace, next) = result;
+                self.relay = None;
             } else {
                 pace = self.execute(work);
+                next = self.unfinished.take();
                 if pace == Pace::Slow {
                     // Yield, because tasks that were woken meanwhile may be waiting for this
                     // thread.
@@ -293,9 +303,9 @@ impl<S: StateMachine> Applier<S> {
     fn execute_blocking(&mut self, mut work: Work) -> (Pace, Option<Work>) {
         loop {
             let pace = self.execute(work);
-            match self.channels.work.try_recv() {
-                Ok(next) if self.may_block(&next) => work = next,
-                next => return (pace, next.ok()),
+            match self.unfinished.take().or_else(|| self.channels.work.try_recv().ok()) {
+                Some(next) if self.may_block(&next) => work = next,
+                next => return (pace, next),
             }
         }
     }
@@ -308,14 +318,11 @@ impl<S: StateMachine> Applier<S> {
             Work::ReleaseReceipts(_) => false,
             Work::Apply(batch) => {
                 let envelopes = || batch.commands.iter().map(|command| &command.envelope);
-                let expires_many = |envelope: &Envelope| {
-                    self.replica.expires_many_replies(&envelope.dedup, batch.time)
-                };
 
                 self.replica.state.may_block(Position::of(batch.to.index, batch.time))
                     || envelopes().any(|envelope| self.is_hash_requested(envelope))
                     || envelopes().any(Replica::<S>::is_slow)
-                    || envelopes().any(expires_many)
+                    || self.replica.batch_expires_many_replies(envelopes(), batch.time)
             }
             Work::Read(_) | Work::Watch(..) | Work::PublishExpiry => self.replica.reads_may_block(),
         }
@@ -357,10 +364,8 @@ impl<S: StateMachine> Applier<S> {
                 self.channels.metrics.record_apply(start_time);
                 result
             }
-            Work::Read(read) => {
-                // The reader no longer counts towards the callers that wait for the applier.
-                self.release_caller();
-                read.serve(Ok((&self.replica.state, self.applied)));
+            Work::Read(group) => {
+                self.read(group);
                 Ok(())
             }
             Work::Watch(start_index, mut watcher) => {
@@ -400,6 +405,35 @@ impl<S: StateMachine> Applier<S> {
             Work::Preserve(contents) => self.replica.preserve(&self.replica.disk(), contents),
             Work::PublishExpiry => self.replica.publish_expiry(),
             Work::Restore(snapshot) => self.restore(&snapshot),
+        }
+    }
+
+    /// Serves reads until the group ends, or has become too slow for the async runtime.
+    fn read(&mut self, mut group: std::vec::IntoIter<ReadAttempt>) {
+        let slow_at = self.channels.clock.now() + limit::value(Limit::QuickWorkMs, SLOW_MS);
+        while let Some(read) = group.next() {
+            self.release_caller();
+            self.respond(read.serve(&self.replica.state, self.applied));
+            if group.len() == 0 {
+                return;
+            }
+
+            let shared = &self.channels.shared;
+            if self.channels.clock.now() >= slow_at || shared.stopping.load(Ordering::Relaxed) {
+                self.unfinished = Some(Work::Read(group));
+                return;
+            }
+
+            // `execute` counts the last read.
+            shared.finished.fetch_add(1, Ordering::Relaxed);
+        }
+    }
+
+    fn respond(&self, response: Response) {
+        match &self.relay {
+            // Sending fails only if the runtime is shutting down.
+            Some(relay) => relay.send(response).unwrap_or_else(|unsent| unsent.0.deliver()),
+            None => response.deliver(),
         }
     }
 
@@ -469,7 +503,7 @@ impl<S: StateMachine> Applier<S> {
 
         for (reply, outcome) in std::mem::take(&mut self.uncommitted) {
             self.release_caller();
-            reply.send(outcome);
+            self.respond(reply.response(outcome));
         }
         Ok(())
     }
@@ -491,7 +525,7 @@ impl<S: StateMachine> Applier<S> {
             Some(reply) if self.replica.is_durable() => self.uncommitted.push((reply, outcome)),
             Some(reply) => {
                 self.release_caller();
-                reply.send(outcome);
+                self.respond(reply.response(outcome));
             }
             None => {}
         }
@@ -581,6 +615,31 @@ impl<S: StateMachine> Applier<S> {
     fn report(&self, report: Report) {
         // Sending fails only if the driver has stopped.
         let _ = self.channels.reports.send(report);
+    }
+}
+
+/// Delivers the `responses` of a `job` on a blocking thread until it ends. Those that are ready
+/// together share one wake-up of the runtime, and none waits for a later, slow command.
+async fn relay_until<T>(
+    mut job: impl Future<Output = T> + Unpin,
+    responses: &mut mpsc::UnboundedReceiver<Response>,
+) -> T {
+    loop {
+        let output = tokio::select! {
+            biased;
+            output = &mut job => Some(output),
+            Some(response) = responses.recv() => {
+                response.deliver();
+                None
+            }
+        };
+
+        while let Ok(response) = responses.try_recv() {
+            response.deliver();
+        }
+        if let Some(output) = output {
+            return output;
+        }
     }
 }
 

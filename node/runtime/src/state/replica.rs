@@ -124,7 +124,7 @@ impl<S: StateMachine> Replica<S> {
     /// Returns whether applying a command would first remove many expired entries from the retry
     /// cache, which is slow and may happen after an idle period. `dedup`, the command's way of
     /// detecting retries, selects the affected part of the cache.
-    pub(crate) fn expires_many_replies(&self, dedup: &Dedup, now: LogTime) -> bool {
+    fn expires_many_replies(&self, dedup: &Dedup, now: LogTime) -> bool {
         match dedup {
             Dedup::None | Dedup::Idempotent => false,
             Dedup::Keyed(_) => self.system.retries().keys.has_many_expired(now),
@@ -132,6 +132,20 @@ impl<S: StateMachine> Replica<S> {
                 self.system.retries().sessions.has_many_expired(now)
             }
         }
+    }
+
+    /// Like [`expires_many_replies`](Self::expires_many_replies), for any of `envelopes`.
+    pub(crate) fn batch_expires_many_replies<'a>(
+        &self,
+        envelopes: impl Iterator<Item = &'a Envelope>,
+        now: LogTime,
+    ) -> bool {
+        // Each check may count a thousand entries, and depends only on the kind of deduplication.
+        let mut previous = None;
+        envelopes.map(|envelope| &envelope.dedup).any(|dedup| {
+            let kind = std::mem::discriminant(dedup);
+            previous.replace(kind) != Some(kind) && self.expires_many_replies(dedup, now)
+        })
     }
 
     /// Removes the expired idempotency keys or sessions from the retry cache. The work is done on a

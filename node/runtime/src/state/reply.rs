@@ -11,7 +11,9 @@ use holm_raft_core::limit::Limit;
 use holm_raft_core::{Index, Term};
 use std::any::Any;
 use std::sync::Arc;
+use std::task::Waker;
 use tokio::sync::oneshot;
+use tokio::time::Instant;
 
 /// The result of an applied command: the state machine's reply and the command's log index.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -103,13 +105,12 @@ impl AnyApplied {
 pub(crate) struct Proposer(pub(crate) oneshot::Sender<Result<AnyApplied, RequestError>>);
 
 impl Proposer {
-    pub(crate) fn send<R: Any + Send>(self, result: ProposalResult<R>) {
-        // Sending fails only if the caller has stopped waiting.
-        let _ = self.0.send(result.map(ProposalOutput::erase));
+    pub(crate) fn response<R: Any + Send>(self, result: ProposalResult<R>) -> Response {
+        Response::Proposal(self, result.map(ProposalOutput::erase))
     }
 
     pub(crate) fn fail(self, error: RequestError) {
-        self.send::<()>(Err(error));
+        Response::Proposal(self, Err(error)).deliver();
     }
 
     /// Returns whether the caller has stopped waiting.
@@ -128,41 +129,75 @@ pub(crate) trait Watcher: Send {
     fn is_abandoned(&self) -> bool;
 }
 
+/// A result for which its caller has yet to be woken.
+#[must_use]
+pub(crate) enum Response {
+    Proposal(Proposer, Result<AnyApplied, RequestError>),
+    Read(Option<Waker>),
+}
+
+impl Response {
+    pub(crate) fn deliver(self) {
+        match self {
+            // Sending fails only if the caller has stopped waiting.
+            Self::Proposal(proposer, result) => _ = proposer.0.send(result),
+            Self::Read(Some(waker)) => waker.wake(),
+            Self::Read(None) => {}
+        }
+    }
+}
+
 /// A caller's read closure, with its type erased.
 pub(crate) trait AnyRead: Send + Sync {
     /// Runs the closure on the state as of `index`, if the read is still waiting.
-    fn run(&self, state: &dyn Any, index: Index);
+    fn run(&self, state: &dyn Any, index: Index) -> Response;
+
+    /// Reports the failure of an attempt, or `None` if the member has stopped.
+    fn fail(&self, attempt: u32, failure: Option<RequestError>);
 
     /// Returns whether the caller is still waiting, and no attempt has run the closure.
     fn is_waiting(&self) -> bool;
 }
 
-/// One attempt of a read, which waits for access to the state.
+/// One attempt of a read, which waits for access to the state. Dropping it tells the caller that
+/// the member has stopped.
 pub(crate) struct ReadAttempt {
-    read: Arc<dyn AnyRead>,
-    failure_sender: oneshot::Sender<RequestError>,
+    /// `None` once the attempt has ended.
+    read: Option<Arc<dyn AnyRead>>,
+    number: u32,
+    pub(crate) deadline: Instant,
 }
 
 impl ReadAttempt {
-    /// Also returns the channel that receives the reason if the attempt fails.
-    pub(crate) fn new(read: Arc<dyn AnyRead>) -> (Self, oneshot::Receiver<RequestError>) {
-        let (failure_sender, failure_receiver) = oneshot::channel();
-        (Self { read, failure_sender }, failure_receiver)
+    pub(crate) fn new(read: Arc<dyn AnyRead>, number: u32, deadline: Instant) -> Self {
+        Self { read: Some(read), number, deadline }
     }
 
-    /// Runs the read against the state machine as of the given index, or reports the error to the
-    /// reader.
-    pub(crate) fn serve(self, state: Result<(&dyn Any, Index), RequestError>) {
-        match state {
-            Ok((state, index)) => self.read.run(state, index),
-            Err(failure) => {
-                let _ = self.failure_sender.send(failure);
-            }
+    /// Runs the read against the state machine as of `index`.
+    pub(crate) fn serve(mut self, state: &dyn Any, index: Index) -> Response {
+        self.read.take().expect("an attempt ends once").run(state, index)
+    }
+
+    pub(crate) fn fail_all(group: impl IntoIterator<Item = Self>, failure: RequestError) {
+        for mut attempt in group {
+            attempt.fail(Some(failure));
+        }
+    }
+
+    fn fail(&mut self, failure: Option<RequestError>) {
+        if let Some(read) = self.read.take() {
+            read.fail(self.number, failure);
         }
     }
 
     /// Returns whether the reader has stopped waiting, or another attempt has served the read.
     pub(crate) fn is_abandoned(&self) -> bool {
-        !self.read.is_waiting()
+        self.read.as_ref().is_none_or(|read| !read.is_waiting())
+    }
+}
+
+impl Drop for ReadAttempt {
+    fn drop(&mut self) {
+        self.fail(None);
     }
 }

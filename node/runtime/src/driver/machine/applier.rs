@@ -245,10 +245,10 @@ impl ApplierHandle {
         self.shared.has_watchers.load(Ordering::Relaxed)
     }
 
-    /// Queues a read. The applier serves the read after all entries that were sent before it.
-    pub(crate) fn read(&self, serve: ReadAttempt) {
-        self.shared.waiting_callers.fetch_add(1, Ordering::Relaxed);
-        self.send(Work::Read(serve));
+    /// Queues a group of reads, which the applier serves after all entries that were sent before.
+    pub(crate) fn read(&self, group: Vec<ReadAttempt>) {
+        self.shared.waiting_callers.fetch_add(group.len(), Ordering::Relaxed);
+        self.send(Work::Read(group.into_iter()));
     }
 
     /// Registers a watcher, which inspects the state after each change until it finds a result. The
@@ -282,7 +282,10 @@ impl ApplierHandle {
     }
 
     fn send(&self, work: Work) {
-        self.work_count.fetch_add(1, Ordering::Relaxed);
+        // Each read counts, so that a long group of them does not look like a stall.
+        let items = if let Work::Read(group) = &work { group.len() as u64 } else { 1 };
+        self.work_count.fetch_add(items, Ordering::Relaxed);
+
         // If the applier task has ended, its report channel is closed too, which stops the driver.
         let _ = self.work.send(work);
     }
@@ -418,6 +421,8 @@ impl ApplierHandle {
             }
         }
 
+        let callers = batch.commands.iter().filter(|command| command.reply.is_some()).count();
+        self.shared.waiting_callers.fetch_add(callers, Ordering::Relaxed);
         self.in_flight_bytes += batch.bytes;
         self.bytes_since_snapshot += batch.bytes;
         self.send(Work::Apply(batch));
@@ -445,9 +450,6 @@ impl ApplierHandle {
         // The boot id identifies the process that proposed the command.
         let is_local = envelope.boot == cx.boot_id;
         let reply = if is_local { pending.take_proposer(envelope.number) } else { None };
-        if reply.is_some() {
-            self.shared.waiting_callers.fetch_add(1, Ordering::Relaxed);
-        }
         Ok(CommittedCommand { id: entry.id, time: entry.time, envelope, reply })
     }
 }

@@ -10,7 +10,7 @@ use crate::config::environment::Environment;
 use crate::config::time::millis;
 use crate::driver::context::{Context, DiskEvent};
 use crate::driver::machine::export::FETCH_PAUSE_MS_MAX;
-use crate::driver::requests::pending::DriverRequest;
+use crate::driver::requests::request::DriverRequest;
 use crate::state::system::SharedState;
 use crate::storage::export::{CHUNK_BYTES_MAX, checksum, decode_chunk};
 use bytes::Bytes;

@@ -185,7 +185,7 @@ impl Reporter {
             snapshot: machine.snapshots.index(),
             log_bytes: log.writer.wal().bytes(),
             disk: log.writer.disk_status(),
-            proposals: requests.pending.proposals_total(),
+            proposals: requests.proposals.total(),
             elections: raft_status.elections,
             messages_dropped: raft_status.dropped.total(),
             // The epoch identifies the cluster's history. Users see 0 until a restore or recovery.

@@ -1,11 +1,11 @@
 //! The requests that wait for a new cluster's initial state version, because their senders would
 //! not retry them.
 
-use super::pending::{DriverRequest, PendingRequests};
+use super::reads::{ReadMode, Reads};
 use crate::driver::context::Context;
 use crate::driver::machine::applier::ApplierHandle;
 use crate::state::reply::{ReadAttempt, Watcher};
-use holm_raft_core::{Index, Message};
+use holm_raft_core::Message;
 
 /// The total size of the deferred proposals, in bytes. Further ones are lost, as on a full link.
 const PROPOSAL_BYTES_MAX: usize = 16 << 20;
@@ -13,7 +13,7 @@ const PROPOSAL_BYTES_MAX: usize = 16 << 20;
 #[derive(Default)]
 pub(crate) struct DeferredRequests {
     /// These count towards `waiting_requests_max`.
-    reads: Vec<LocalRead>,
+    reads: Vec<(ReadMode, ReadAttempt)>,
     /// `watches_max` limits these.
     watchers: Vec<Box<dyn Watcher>>,
     /// The proposals that followers have forwarded.
@@ -21,22 +21,13 @@ pub(crate) struct DeferredRequests {
     proposal_bytes: usize,
 }
 
-struct LocalRead {
-    from: Index,
-    deadline_ms: u64,
-    serve: ReadAttempt,
-}
-
 impl DeferredRequests {
-    /// Defers a local read or a watch.
-    pub(crate) fn push(&mut self, request: DriverRequest) {
-        match request {
-            DriverRequest::ReadLocal { from, deadline, serve } => {
-                self.reads.push(LocalRead { from, deadline_ms: deadline, serve })
-            }
-            DriverRequest::Watch(watcher) => self.watchers.push(watcher),
-            _ => unreachable!("no other request is deferred"),
-        }
+    pub(crate) fn push_reads(&mut self, mode: ReadMode, group: Vec<ReadAttempt>) {
+        self.reads.extend(group.into_iter().map(|read| (mode, read)));
+    }
+
+    pub(crate) fn push_watcher(&mut self, watcher: Box<dyn Watcher>) {
+        self.watchers.push(watcher);
     }
 
     pub(crate) fn push_proposal(&mut self, message: Message, command_bytes: usize) {
@@ -51,7 +42,7 @@ impl DeferredRequests {
     }
 
     pub(crate) fn remove_abandoned(&mut self) {
-        self.reads.retain(|read| !read.serve.is_abandoned());
+        self.reads.retain(|(_, read)| !read.is_abandoned());
         self.watchers.retain(|watcher| !watcher.is_abandoned());
     }
 
@@ -60,10 +51,10 @@ impl DeferredRequests {
         &mut self,
         cx: &mut Context,
         applier: &ApplierHandle,
-        pending: &mut PendingRequests,
+        reads: &mut Reads,
     ) {
-        for LocalRead { from, deadline_ms, serve } in self.reads.drain(..) {
-            pending.start_local_read(cx, applier, from, deadline_ms, serve);
+        for (mode, read) in self.reads.drain(..) {
+            reads.start(cx, applier, mode, vec![read]);
         }
         for watcher in self.watchers.drain(..) {
             applier.watch(watcher);

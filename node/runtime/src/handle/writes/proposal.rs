@@ -1,8 +1,8 @@
 //! The attempts of a proposal, whose command is already encoded.
 
 use crate::cluster::error::Error;
+use crate::driver::Proposal;
 use crate::driver::requests::memory_budget::Reservation;
-use crate::driver::{DriverRequest, Proposal};
 use crate::handle::{Deadline, Effect, Handle};
 use crate::state::envelope::{Body, Dedup};
 use crate::state::replica;
@@ -70,7 +70,7 @@ impl Handle {
                 leader_term: self.settings.leader_term,
                 reply: Proposer(reply),
             };
-            self.send_request(DriverRequest::Propose(proposal))?;
+            self.send_proposal(proposal)?;
 
             let is_transmitting = || self.report.read().timeouts.is_transmitting;
             let failure =
