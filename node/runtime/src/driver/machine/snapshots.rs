@@ -348,8 +348,8 @@ impl SnapshotManager {
     /// Whether a snapshot at the index `last` is due, after the log has grown by `bytes`.
     ///
     /// A snapshot is due when the log has exceeded a configured threshold and has also grown in
-    /// proportion to the size of the last snapshot, or when a corrupt snapshot or an image (a
-    /// snapshot with a whole database) must be replaced.
+    /// proportion to the size of the last snapshot, or when a corrupt or partial snapshot or an
+    /// image (a snapshot with a whole database) must be replaced.
     fn is_due(&self, cx: &Context, last: Index, bytes: u64) -> bool {
         let new_entries = last.0.saturating_sub(self.index());
         bug!(SnapshotsTooFrequent => if new_entries > 1 && cx.ticks() >= self.retry_at {
@@ -365,9 +365,15 @@ impl SnapshotManager {
         let replaces_corrupt =
             self.corrupt_index.is_some_and(|corrupt_index| last >= corrupt_index);
 
+        // If the log has overtaken an interrupted transfer, only a snapshot removes its files.
+        let transfer = self.files.transfer_progress();
+        let replaces_transfer =
+            transfer.is_some_and(|(id, stored)| stored.is_some() && last >= id.last.index);
+
         // An image takes as much space as the database, and each restart would verify it. The
         // newest snapshot is replaced at its own index, but only a later one evicts the previous.
-        let needs_later_snapshot = has_grown_enough || replaces_corrupt || self.retains_image;
+        let needs_later_snapshot =
+            has_grown_enough || replaces_corrupt || replaces_transfer || self.retains_image;
         let is_needed = (new_entries > 0 && needs_later_snapshot) || self.newest_has_image();
 
         let is_backing_off = !cx.schedule.has_reached(self.retry_at);
