@@ -117,6 +117,7 @@ impl Nemesis {
 
         let end = Instant::now() + duration;
         let mut disturbed_at = Instant::now();
+        let mut last_fault_end = self.disturbed_at.get();
         while Instant::now() < end {
             self.prolong_faults(0);
             let formed = separate::node(id).filter(|node| node.status().borrow().formed);
@@ -127,7 +128,11 @@ impl Nemesis {
                 format!("the wiped member {id} has formed a cluster")
             });
 
-            match formed.filter(|_| self.is_only_fault(member)) {
+            // A restart may begin and end between two samples.
+            let is_undisturbed =
+                self.is_only_fault(member) && self.disturbed_at.get() == last_fault_end;
+            last_fault_end = self.disturbed_at.get();
+            match formed.filter(|_| is_undisturbed) {
                 Some(_) if disturbed_at.elapsed() < self.recovery_timeout() / 4 => {}
                 Some(node) => check_reports(&node, &self.contacts(id, cause)),
                 None => disturbed_at = Instant::now(),
