@@ -4,7 +4,7 @@ use crate::{append_durably, command};
 use holm_raft_core::Index;
 use holm_wal::{Batch, Disk, Error, Identity, MemoryDisk, Options, SimDisk, Wal};
 use std::io::ErrorKind;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 
 const MIB: u64 = 1 << 20;
 const SMALL: Options = Options { segment_bytes: 8 << 10 };
@@ -74,6 +74,32 @@ fn lower_rate_shrinks_segments_at_next_compaction() {
         compact_all(&mut wal);
     }
     assert!(sizes(&*disk).iter().sum::<u64>() <= 3, "{:?}", sizes(&*disk));
+}
+
+#[test]
+fn compaction_during_background_job_frees_segments_without_another_sync() {
+    let jobs = Arc::new(Mutex::new(Vec::new()));
+    let queue = Arc::clone(&jobs);
+    let disk = SimDisk::new(1, Arc::new(move |job| queue.lock().unwrap().push(job)));
+    let run_jobs = || {
+        let queued = std::mem::take(&mut *jobs.lock().unwrap());
+        queued.into_iter().for_each(|job| job());
+    };
+    let first_segment = "segment-00000001.wal".to_owned();
+    let has_first_segment = || disk.attach().list().unwrap().contains(&first_segment);
+
+    // The job that creates a spare file stays in flight.
+    let mut wal = Wal::create(disk.attach(), SMALL, Identity::default()).unwrap();
+    write(&mut wal, 10, 1_000);
+    compact_all(&mut wal);
+    assert!(!wal.remove_obsolete_segments());
+
+    run_jobs();
+    assert!(has_first_segment());
+
+    assert!(wal.remove_obsolete_segments());
+    run_jobs();
+    assert!(!has_first_segment());
 }
 
 #[test]

@@ -103,12 +103,23 @@ impl Wal {
             self.demand.compacted_bytes = 0;
             self.demand.has_fallen = true;
             self.start_maintenance();
-        } else if self.obsolete_segment_count() > 0 {
-            self.start_maintenance();
+        } else {
+            self.remove_obsolete_segments();
         }
 
         self.demand.is_releasing = self.spares.is_job_in_flight() || self.smaller_spare().is_some();
         !self.demand.is_releasing
+    }
+
+    /// Starts to remove or recycle the segments that a durable compaction has made obsolete.
+    /// Returns `false` if they must wait for a background job to end; call this method again then.
+    ///
+    /// Each sync does the same, so only a log whose writes have paused needs the call.
+    pub fn remove_obsolete_segments(&mut self) -> bool {
+        if self.obsolete_segment_count() > 0 {
+            self.start_maintenance();
+        }
+        self.obsolete_segment_count() == 0
     }
 
     /// Keeps new segments within `bytes` however high the write rate is, as on a disk that is

@@ -238,6 +238,11 @@ impl LogWriter {
     pub(crate) fn adjust_files(&mut self, cx: &Context, now: u64) {
         self.wal.limit_segment_growth(cx.log_share_bytes);
         self.space.release_if_quiet(cx, &mut self.wal, now);
+
+        // The last sync may have ended during a job of the log, whose end causes no event.
+        if !self.wal.remove_obsolete_segments() {
+            cx.schedule.wake_for_sample();
+        }
     }
 
     /// Starts an fsync in the background if the log has unsynced writes and no fsync is in flight.
