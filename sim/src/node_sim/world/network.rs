@@ -664,6 +664,24 @@ mod tests {
     }
 
     #[test]
+    fn end_of_throttle_speeds_up_queued_data_and_close() {
+        with_network(|net| async move {
+            let (mut dialler, mut acceptor, _listener) = connect_pair(&net).await;
+            net.set_quality(1, 2, Quality { bandwidth: 1, ..GOOD });
+            dialler.writer.write_all(&[0; 1_000]).await.expect("the window has space");
+            drop(dialler);
+
+            net.set_quality(1, 2, GOOD);
+            net.reschedule(1, 2);
+
+            let mut read = Vec::new();
+            let reading = acceptor.reader.read_to_end(&mut read);
+            let length = tokio::time::timeout(Duration::from_secs(1), reading).await;
+            assert_eq!(length.expect("the stream has ended").expect("no reset"), 1_000);
+        });
+    }
+
+    #[test]
     fn cut_link_delays_data_and_hangs_dials() {
         with_network(|net| async move {
             let (mut dialler, mut acceptor, _listener) = connect_pair(&net).await;

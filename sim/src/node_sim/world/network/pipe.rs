@@ -166,6 +166,7 @@ impl NetworkState {
         let now = Instant::now();
         for connection in self.connections.values_mut().filter(|it| it.connects(from, to)) {
             let pipe = &mut connection.pipes[usize::from(connection.ends[0] != from)];
+            let is_eof_behind_data = pipe.eof_at == Some(pipe.last_arrival);
             pipe.idle_at = now;
             pipe.last_arrival = now;
 
@@ -177,6 +178,10 @@ impl NetworkState {
                     segment.arrival = pipe.last_arrival.max(pipe.idle_at + latency);
                 }
                 pipe.last_arrival = segment.arrival;
+            }
+
+            if is_eof_behind_data {
+                pipe.eof_at = Some(pipe.last_arrival);
             }
             pipe.wake();
         }
