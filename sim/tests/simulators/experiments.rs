@@ -238,6 +238,7 @@ fn invalid_files_name_the_cause() {
         ("faults = [{ kind = \"kill\", target = 1, at = \"1m\" }]", "may begin after the end"),
         ("faults = \"at 1s wipe member=1 for=1s\"", "line 1: `wipe` needs"),
         ("settings.check_quorum = false", "pre-vote needs it"),
+        ("settings = { pre_vote = false, check_quorum = false, lease_reads = true }", "no lease"),
         ("title = ", "line 2"),
     ] {
         let error = Experiment::parse(&format!("sites.a.members = 3\n{line}")).err().expect(line);
