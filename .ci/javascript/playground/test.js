@@ -136,6 +136,10 @@ test("a search shows its progress, and can be stopped", async () => {
 test("a line that does not run as written is pointed out", async () => {
   const lesson = readFileSync("sim/lessons/single-vote.schedule", "utf8");
   assert.match(await open({ schedule: `${lesson}at 0s remove-leader` }), /line 9: .* no leader/);
+
+  // An older file skips such a line, and passes.
+  const older = `${readFileSync("sim/tests/schedules/core.schedule", "utf8")}at 0s remove-leader`;
+  assert.match(await open({ schedule: older }), /this run passes.*line 8: .* no leader/);
 });
 
 test("a bad link gets a message, in which its text stays text", async () => {

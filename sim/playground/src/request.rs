@@ -1,6 +1,7 @@
 //! The requests of the page, and their execution in the core simulator.
 
 use holm_sim_core::checkers::GUARANTEES_ONLY;
+use holm_sim_core::common::schedule::deviation::DEVIATIONS;
 use holm_sim_core::common::units::SECOND;
 use holm_sim_core::core_sim::run_plan;
 use holm_sim_core::core_sim::schedule::Plan;
@@ -160,6 +161,11 @@ fn remarks(plan: &Plan, outcome: &Outcome) -> Vec<String> {
     }
     if outcome.events > VIEWED_EVENTS_MAX {
         remarks.push("It has too many events for the viewer; shorten it.".into());
+
+        // Only a trace names the lines.
+        if let Some(count) = outcome.coverage.others.get(DEVIATIONS) {
+            remarks.push(format!("{count} of its lines did not run as written."));
+        }
     }
     remarks
 }
