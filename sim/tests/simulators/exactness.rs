@@ -1,7 +1,12 @@
 //! An action of a written schedule has its effect, or the run fails and names its line.
 
 use holm_sim::{AnySchedule, Tracing};
+use holm_sim_core::common::schedule::actions::AnyAction;
 use holm_sim_core::common::schedule::file::ScheduleFile;
+use holm_sim_core::{core_sim, node_schedule};
+
+const EFFECTS: &str = include_str!("../schedules/effects.txt");
+const DIFFERENCES: &str = include_str!("../schedules/differences.txt");
 
 /// Returns the trace, the counters and the summary of a run.
 fn run(lines: &[&str]) -> String {
@@ -21,7 +26,7 @@ fn head(simulator: &str) -> Vec<&'static str> {
 
 #[test]
 fn actions_take_effect_or_name_their_line() {
-    let cases = include_str!("../schedules/effects.txt").lines();
+    let cases = EFFECTS.lines();
     let mut failures = Vec::new();
     for case in cases.filter(|line| !line.is_empty() && !line.starts_with('#')) {
         let [simulators, steps, expected] = case.split(" | ").collect::<Vec<_>>()[..] else {
@@ -64,7 +69,7 @@ fn settings_and_other_actions_change_the_messages() {
     let burst: String = (3..60).map(put).collect();
     let load = vec!["set faults_end 4s", "at 2s isolate member=3 for=500ms", &burst];
 
-    let cases = include_str!("../schedules/differences.txt").lines();
+    let cases = DIFFERENCES.lines();
     for case in cases.filter(|line| !line.starts_with('#')) {
         let (simulators, steps) = case.split_once(" | ").expect(case);
         for simulator in simulators.split(' ') {
@@ -73,6 +78,30 @@ fn settings_and_other_actions_change_the_messages() {
             assert!(has_effect, "{simulator}: {case}");
         }
     }
+}
+
+/// Returns the keywords of a simulator's actions that are not the subject of any case.
+fn actions_without_case<A: AnyAction>(simulator: &str) -> Vec<&'static str> {
+    let mut tested = Vec::new();
+    for case in EFFECTS.lines().chain(DIFFERENCES.lines()) {
+        let mut parts = case.split(" | ");
+        let is_for_simulator = parts.next().is_some_and(|names| names.contains(simulator));
+        let last_line = parts.next().and_then(|lines| lines.rsplit("; ").next());
+
+        // The keyword follows `at` and the time.
+        if is_for_simulator && !case.contains(" | ! ") {
+            tested.extend(last_line.and_then(|line| line.split(' ').nth(2)));
+        }
+    }
+
+    A::KINDS.iter().map(|kind| kind.keyword).filter(|keyword| !tested.contains(keyword)).collect()
+}
+
+#[test]
+fn each_action_has_a_case() {
+    let core = actions_without_case::<core_sim::schedule::Action>("core");
+    let node = actions_without_case::<node_schedule::action::Action>("node");
+    assert!(core.is_empty() && node.is_empty(), "core: {core:?}; node: {node:?}");
 }
 
 #[test]
@@ -87,11 +116,13 @@ fn older_file_passes_and_names_what_it_skips() {
 
 #[test]
 fn line_that_can_have_no_effect_is_refused() {
-    for (line, expected) in [
-        ("at 1s lease-read", "line 3: a leader has no lease"),
-        ("set segment_bytes 5000B", "line 3: `segment_bytes` is 5000"),
+    let core = "holm-schedule 5\nset pre_vote off";
+    for (head, line, expected) in [
+        (core, "at 1s lease-read", "line 3: a leader has no lease"),
+        (core, "set segment_bytes 5000B", "line 3: `segment_bytes` is 5000"),
+        ("holm-node-schedule 3", "set wide_area on", "line 2: `wide_area` needs"),
     ] {
-        let text = format!("holm-schedule 5\nset pre_vote off\n{line}");
+        let text = format!("{head}\n{line}");
         let Err(error) = AnySchedule::parse(&text) else { panic!("`{line}` is accepted") };
         assert!(error.to_string().contains(expected), "{error}");
     }

@@ -11,6 +11,8 @@ use crate::common::schedule::text::{Item, Problem};
 use std::collections::{BTreeMap, BTreeSet};
 
 const SYNC_MICROS_MAX: u64 = 10_000_000;
+/// A segment must hold the largest command of a wide-area run.
+const WIDE_AREA_SEGMENT_BYTES_MIN: u64 = 128 << 10;
 
 impl Plan {
     /// Checks that the settings are consistent, and that the topology and the steps are valid.
@@ -76,9 +78,11 @@ impl Plan {
             matches!(settings.voters, Voters::First(count) if count > settings.members);
         let is_ordinary = self.is_mixed() && settings.mode == Mode::Within;
         let ordinary = "the default `mode` and `scenario`";
+        let has_small_segments = settings.segment_bytes < WIDE_AREA_SEGMENT_BYTES_MIN;
         cluster::check_effects(&[
             ("voters", has_too_many_voters, "as many `members`"),
             ("relays_alter", settings.relays_alter > 0 && !settings.encrypted, "encrypted links"),
+            ("wide_area", settings.wide_area && has_small_segments, "`set segment_bytes 128KiB`"),
             ("slow_sync", settings.slow_sync > 0 && self.is_mixed(), "a `scenario`"),
             ("related_limits", settings.related_limits && !is_ordinary, ordinary),
             ("adversarial_databases", settings.adversarial_databases && !is_ordinary, ordinary),
