@@ -80,6 +80,9 @@ enum Command {
         /// The seeds that must pass without a mutation; by default as many as `--seeds`.
         #[arg(long)]
         control_seeds: Option<u64>,
+        /// A file with lines `MUTATION SEED`. A search tries its mutation's seed first.
+        #[arg(long, value_name = "FILE", conflicts_with = "guided")]
+        known_seeds: Option<PathBuf>,
         /// Only mutations whose name contains this text.
         #[arg(long, default_value = "")]
         only: String,
@@ -139,6 +142,7 @@ impl Cli {
                 seeds,
                 starts,
                 control_seeds,
+                known_seeds,
                 only,
                 world,
                 everywhere,
@@ -159,9 +163,13 @@ impl Cli {
                 }
 
                 let columns = mutants::Columns { shrink, messages };
-                let budget = mutants::Budget { seeds, starts };
-                let control = mutants::Budget { seeds: control_seeds.unwrap_or(seeds), starts: 1 };
-                mutants::print_table(world, scope, strategy, budget, control, &only, columns)
+                let control_seeds = control_seeds.unwrap_or(seeds);
+                let budget = mutants::Budget { seeds, starts, control_seeds };
+                let known_seeds = match known_seeds {
+                    Some(path) => mutants::KnownSeeds::read(&path)?,
+                    None => mutants::KnownSeeds::default(),
+                };
+                mutants::print_table(world, scope, strategy, budget, &known_seeds, &only, columns)
             }
         }
     }

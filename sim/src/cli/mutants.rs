@@ -6,6 +6,8 @@
 //! Without a mutation, all seeds must pass. A mutation whose code no seed executes is reported as
 //! *unreached* and counts as not caught.
 
+mod known_seeds;
+
 use super::{CommandResult, World};
 use holm_sim::checkers::describe::find_debug_output;
 use holm_sim::checkers::{SPECIFICATION, SPECIFICATION_ONLY};
@@ -15,6 +17,7 @@ use holm_sim::{AnySchedule, Outcome, Violation};
 use holm_sim_core::cli::silence_panics;
 use holm_sim_core::common::schedule::file::ScheduleFile;
 use holm_sim_core::mutations::Mutation;
+pub(super) use known_seeds::KnownSeeds;
 use std::collections::BTreeMap;
 use std::process::ExitCode;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -49,6 +52,15 @@ pub(super) struct Budget {
     pub(super) seeds: u64,
     /// The number of searches, each from a different first seed.
     pub(super) starts: u64,
+    /// The number of seeds that must pass without a mutation.
+    pub(super) control_seeds: u64,
+}
+
+impl Budget {
+    /// Returns the budget of a mutation, or that of the control case.
+    const fn of(self, bug: Mutant) -> Self {
+        if bug.is_none() { Self { seeds: self.control_seeds, starts: 1, ..self } } else { self }
+    }
 }
 
 /// The optional columns of the table.
@@ -62,21 +74,24 @@ pub(super) struct Columns {
 
 /// Runs up to `starts` independent searches for a run that fails with the mutation `bug` enabled.
 /// Each search tries up to `seeds` runs. Stops at the first search that finds no failure. With
-/// `should_shrink`, also measures how far the first failing seed's schedule shrinks.
+/// `should_shrink`, also measures how far the first failing seed's schedule shrinks. The search
+/// whose seeds include `known_seed` begins with that one.
 fn search_mutation(
     bug: Mutant,
     strategy: Strategy,
-    Budget { seeds, starts }: Budget,
+    Budget { seeds, starts, .. }: Budget,
+    known_seed: Option<u64>,
     should_shrink: bool,
 ) -> SearchResult {
     let mut result = SearchResult::default();
     for start in 0..starts {
         let first_seed = start * SEED_SPACING;
         let mut search = (strategy == Strategy::Guided).then(|| Search::new(first_seed));
-        let caught = (0..seeds).find_map(|run_index| {
+        let order = known_seeds::search_order(first_seed..first_seed + seeds, known_seed);
+        let caught = (1..).zip(order).find_map(|(runs, seed)| {
             let (violation, reached) = match &mut search {
                 Some(search) => bug.run_next(search),
-                None => bug.run(first_seed + run_index),
+                None => bug.run(seed),
             };
             result.reached += reached;
 
@@ -84,11 +99,10 @@ fn search_mutation(
             let counts = |violation: &Violation| {
                 SPECIFICATION_ONLY.get().is_none() || violation.checker == SPECIFICATION
             };
-            violation.filter(counts).map(|violation| (run_index + 1, violation))
+            violation.filter(counts).map(|violation| (runs, seed, violation))
         });
-        let Some((runs, Violation { checker, says })) = caught else { break };
+        let Some((runs, last_seed, Violation { checker, says })) = caught else { break };
 
-        let last_seed = first_seed + runs - 1;
         // A guided search alters its schedules, so they can't be regenerated from a seed.
         if should_shrink && start == 0 && strategy == Strategy::Seeds {
             result.events = bug.shrink(last_seed);
@@ -127,20 +141,18 @@ pub(super) fn print_table(
     world: World,
     selection: Scope,
     strategy: Strategy,
-    Budget { seeds, starts }: Budget,
-    control: Budget,
+    budget: Budget,
+    known_seeds: &KnownSeeds,
     only: &str,
     columns: Columns,
 ) -> CommandResult {
+    let Budget { seeds, starts, .. } = budget;
     silence_panics();
 
     let all = all(world, selection)?.into_iter();
     let bugs: Vec<Mutant> =
         all.filter(|bug| bug.name().0.to_lowercase().contains(&only.to_lowercase())).collect();
     print_header(starts, columns);
-
-    // `is_none` marks the control case without a mutation.
-    let budget_of = |bug: Mutant| if bug.is_none() { control } else { Budget { seeds, starts } };
 
     let next_index = AtomicUsize::new(0);
     let (sender, results) = mpsc::channel();
@@ -153,7 +165,9 @@ pub(super) fn print_table(
             let bugs = &bugs;
             scope.spawn(move || {
                 while let Some(bug) = bugs.get(next_index.fetch_add(1, Ordering::Relaxed)) {
-                    let result = search_mutation(*bug, strategy, budget_of(*bug), columns.shrink);
+                    let known = known_seeds.get(&bug.name().0);
+                    let result =
+                        search_mutation(*bug, strategy, budget.of(*bug), known, columns.shrink);
                     if sender.send((*bug, result)).is_err() {
                         return;
                     }
@@ -164,7 +178,7 @@ pub(super) fn print_table(
         // The results end only when all senders are gone.
         drop(sender);
         for (bug, result) in results {
-            print_row(bug, &result, budget_of(bug), columns);
+            print_row(bug, &result, budget.of(bug), columns);
 
             // The control case must never fail, and a mutation must be caught by every search.
             if !bug.is_none() && (result.seeds.len() as u64) < starts {
