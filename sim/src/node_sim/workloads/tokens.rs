@@ -80,11 +80,13 @@ pub(super) fn first_token() -> Option<String> {
 
 /// Returns session options under which keys rotate during a run but sessions never expire.
 pub(super) fn options() -> SessionOptions {
-    let hour = Duration::from_secs(3_600);
+    // The faults of a run may last for a day, and a clock may be fast.
+    const LIFE: Duration = Duration::from_hours(36);
+
     SessionOptions {
-        life: hour,
+        life: LIFE,
         rotation: Duration::from_secs(2),
-        grace: hour * 2,
+        grace: LIFE * 2,
         ..SessionOptions::new("visit")
     }
 }
