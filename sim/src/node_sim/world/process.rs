@@ -41,6 +41,9 @@ const OTHER_PROGRAM_STARTS_MAX: u64 = 4;
 /// The time for which the wrong state machine tries to write.
 const OTHER_PROGRAM_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// How a founder reports that the cluster's current configuration does not list it.
+const FORMED_ALREADY: &str = "was formed already";
+
 /// How a member reports that a copy of the state does not fit on its disk.
 const LOADS_WITHOUT_SPACE: [&str; 2] = [
     "the storage failed (no storage space)",
@@ -286,6 +289,12 @@ impl MemberState {
             }
             Stop::Removed(_) if is_set(&self.is_leaving) => {
                 count_event("members that left");
+                return Exit::StayOff;
+            }
+            // A founder that is removed before it has any configuration stops as a non-member.
+            Stop::Refused(reason)
+                if reason.contains(FORMED_ALREADY) && is_set(&self.is_leaving) =>
+            {
                 return Exit::StayOff;
             }
             Stop::Shutdown if event_count(SHUTDOWNS) > 0 => {}
