@@ -32,7 +32,7 @@ impl Release {
 }
 
 /// Oldest first, as in `node/tests/processes/released.rs`.
-const RELEASES: [Release; 5] = [
+const RELEASES: [Release; 6] = [
     Release { version: "0.1.0", commit: "e27af1ab7619", programs: &["embed"] },
     Release { version: "0.1.1", commit: "e0dda0f833f6", programs: &["embed", "guests"] },
     Release {
@@ -49,6 +49,11 @@ const RELEASES: [Release; 5] = [
         version: "0.1.4",
         commit: "52e591bc8893",
         programs: &["embed", "jobs", "sqlite", "tutorial"],
+    },
+    Release {
+        version: "0.1.5",
+        commit: "b83302b3dc83",
+        programs: &["connector", "embed", "jobs", "sqlite", "tutorial"],
     },
 ];
 

@@ -20,8 +20,14 @@ use std::path::{Path, PathBuf};
 struct Release(&'static str);
 
 /// Oldest first, as in `xtask/src/compat.rs`.
-const RELEASES: [Release; 5] =
-    [Release("0.1.0"), Release("0.1.1"), Release("0.1.2"), Release("0.1.3"), Release("0.1.4")];
+const RELEASES: [Release; 6] = [
+    Release("0.1.0"),
+    Release("0.1.1"),
+    Release("0.1.2"),
+    Release("0.1.3"),
+    Release("0.1.4"),
+    Release("0.1.5"),
+];
 
 impl Release {
     /// Returns whether the release has the features that [`extended`] uses.

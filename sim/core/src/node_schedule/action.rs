@@ -238,12 +238,21 @@ pub enum Release {
     V0_1_1,
     V0_1_2,
     V0_1_3,
+    V0_1_4,
+    V0_1_5,
     Current,
 }
 
 impl Release {
-    pub const ALL: [Self; 5] =
-        [Self::V0_1_0, Self::V0_1_1, Self::V0_1_2, Self::V0_1_3, Self::Current];
+    pub const ALL: [Self; 7] = [
+        Self::V0_1_0,
+        Self::V0_1_1,
+        Self::V0_1_2,
+        Self::V0_1_3,
+        Self::V0_1_4,
+        Self::V0_1_5,
+        Self::Current,
+    ];
 }
 
 words!(Release {
@@ -251,6 +260,8 @@ words!(Release {
     "v0.1.1" => Release::V0_1_1,
     "v0.1.2" => Release::V0_1_2,
     "v0.1.3" => Release::V0_1_3,
+    "v0.1.4" => Release::V0_1_4,
+    "v0.1.5" => Release::V0_1_5,
     "current" => Release::Current,
 });
 

@@ -132,7 +132,7 @@ fn check_control(from: u64, to: u64, bytes: &[u8]) {
         [BATCH, ..] => ("a batch of messages", Release::V0_1_2),
         [FETCH_CALL, ..] => ("a call for its database", Release::V0_1_3),
         [RESPONSE, response @ ..] if is_status_with_causes(from, response) => {
-            ("a status with the causes of errors", Release::Current)
+            ("a status with the causes of errors", Release::V0_1_4)
         }
         _ => return,
     };
@@ -196,7 +196,7 @@ pub(super) fn needed_by_entry(entry: &Entry) -> Option<Build> {
         (SYSTEM, &[_, RAISE_VERSION, version]) => Some(Build::with_state_version(version.into())),
         (SYSTEM, [_, EVICT_REPLIES]) => Some(Build::with_release(Release::V0_1_3)),
         (SYSTEM, &[_, SET_INITIAL_VERSION, version]) => {
-            Some(Build { release: Release::Current, state_version: version.into() })
+            Some(Build { release: Release::V0_1_4, state_version: version.into() })
         }
         (SYSTEM, _) => None,
         _ if !uses_store() => None,

@@ -106,6 +106,8 @@ pub(crate) fn configure<S: StateMachine>(builder: NodeBuilder<S>, member: u64) -
         Release::V0_1_1 => builder.declare_release(0, 2),
         Release::V0_1_2 => builder.declare_release(1, 3),
         Release::V0_1_3 => builder.declare_release(2, 4),
+        Release::V0_1_4 => builder.declare_release(3, 4),
+        Release::V0_1_5 => builder.declare_release(4, 4),
         Release::Current => builder,
     }
 }

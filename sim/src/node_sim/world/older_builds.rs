@@ -65,7 +65,7 @@ pub(super) fn upgrade_if_refused(member: u64, reason: &str) -> bool {
 /// Returns the oldest build that has what the plan needs, and that can read every member's data.
 pub(crate) fn oldest_build(plan: &Plan) -> Build {
     let release = if plan.has_action("restore") {
-        Release::Current
+        Release::V0_1_4
     } else if plan.witness().is_some() || uses_databases() && !uses_store() {
         // Earlier releases neither repair a database nor admit a member through the witness.
         Release::V0_1_3
