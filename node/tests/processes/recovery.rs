@@ -39,7 +39,7 @@ fn recovered_member_rejects_old_members() {
     let plan = recover.fails(1, "nothing was changed; pass --yes to proceed").stdout;
     assert_contains(&plan, "member 1 continues as its only voter");
     assert_contains(&plan, "acknowledged after that entry will be LOST");
-    assert_contains(&plan, "To rejoin as learners with empty storage: 2. Removed: 3.");
+    assert_contains(&plan, "To rejoin with empty storage: 2. Removed: 3.");
     assert_eq!(inspect_log(&cluster), before, "nothing was changed");
 
     recover.arg("--yes").ok();

@@ -7,7 +7,7 @@ use crate::client::ClientRequest;
 use axum::http::Method;
 use clap::{Args, Subcommand};
 use holm_runtime::cluster::diagnosis::loss_warnings;
-use holm_runtime::cluster::members::{IncarnationNumber, Member, Members};
+use holm_runtime::cluster::members::{IncarnationNumber, Member, MemberRole, Members};
 use holm_runtime::cluster::topology::Topology;
 use holm_server::http::MemberList;
 use holm_server::terminal::{align_columns, format_warnings};
@@ -236,7 +236,8 @@ pub(super) async fn run(client_args: &ClientArgs, action: &MembersAction) -> Res
         ),
         MembersAction::Replace { id, incarnation, settings, args } => {
             let (change, outcome) = build_replace(client_args, *id, *incarnation, settings).await?;
-            (change, format!("member {id} was {outcome}"), args)
+            let vote = describe_vote(client_args, *id).await;
+            (change, format!("member {id} was {outcome}{vote}"), args)
         }
     };
 
@@ -273,7 +274,7 @@ async fn build_replace(
         let member = settings.to_json(id, &fetch_members(client_args).await?);
         let change = json!({ "change": "replace", "incarnation": incarnation, "member": member,
             "storage": settings.storage() });
-        return Ok((change, "replaced, initially by a learner"));
+        return Ok((change, "replaced"));
     }
 
     // A readmission carries only the id, so new settings would be silently ignored.
@@ -285,7 +286,19 @@ async fn build_replace(
     if settings.witness {
         check_is_witness(id, &fetch_members(client_args).await?)?;
     }
-    Ok((json!({ "change": "readmit", "node": id }), "readmitted, initially as a learner"))
+    Ok((json!({ "change": "readmit", "node": id }), "readmitted"))
+}
+
+/// Says whether the replacement of member `id` will vote, unless the members can't be listed.
+async fn describe_vote(client_args: &ClientArgs, id: u64) -> String {
+    let members = fetch_members(client_args).await.map(|list| list.members).unwrap_or_default();
+    match members.iter().find(|member| member.node == id).map(|member| member.standing) {
+        Some(MemberRole::Learner) => {
+            format!(" as a learner, which votes only after `holm members promote {id}`")
+        }
+        Some(_) => ", and votes once it has caught up".into(),
+        None => String::new(),
+    }
 }
 
 /// Builds the JSON membership change that updates a member's settings. The change is a `replace`

@@ -438,8 +438,8 @@ impl Refusal {
             ),
             Self::NotThere { node } => ErrorMessage::new(
                 format!("no new incarnation of member {node} is connected"),
-                "start it on an empty directory and wait until it connects, or specify its new \
-                 incarnation",
+                "a member that is readmitted already needs only time; one that has lost its data \
+                 must run on an empty directory and connect, or else specify its new incarnation",
             ),
             Self::Contradiction { why } => contradiction_message(why),
             Self::NoVoter { node, standing } => ErrorMessage::new(

@@ -16,6 +16,7 @@ use super::alarm::Alarm;
 use super::member_files::MemberFiles;
 use super::record_file::remove_if_present;
 use crate::cluster::member_info::{MemberInfo, epoch_of, mark_witness, next_epoch};
+use crate::cluster::members::StorageKind;
 use crate::config::environment::Environment;
 use crate::config::{Config, VerifyLog};
 use crate::state::replica::epoch_start::EpochStart;
@@ -81,7 +82,8 @@ pub struct RecoverySummary {
     pub voters: Vec<u64>,
     /// The ids of the other voters that were reachable.
     pub reached: Vec<u64>,
-    /// The ids of the members that remain as learners, and must restart with empty storage.
+    /// The ids of the members that remain, and must restart with empty storage. Former voters among
+    /// them vote again once they are readmitted and have caught up.
     pub waits_for: Vec<u64>,
     /// The ids of the members that are removed.
     pub drops: Vec<u64>,
@@ -181,9 +183,9 @@ impl fmt::Display for RecoverySummary {
         let reached = NodeIds(self.reached.clone());
         writeln!(f, "Previous voters: {voters}. Other reachable voters: {reached}.")?;
 
-        let learners = NodeIds(self.waits_for.clone());
+        let kept = NodeIds(self.waits_for.clone());
         let removed = NodeIds(self.drops.clone());
-        writeln!(f, "To rejoin as learners with empty storage: {learners}. Removed: {removed}.")
+        writeln!(f, "To rejoin with empty storage: {kept}. Removed: {removed}.")
     }
 }
 
@@ -418,7 +420,8 @@ fn write_report(disk: &dyn Disk, name: &str, report: &[u8]) -> io::Result<()> {
 
 /// Builds the configuration after a recovery, which keeps only the nodes in `members` and stamps
 /// them with the cluster's new `epoch`. The member `me` is the only voter. The other kept members
-/// become learners with random incarnations (storage ids), so that their old storage is refused.
+/// get random incarnations (storage ids), so that their old storage is refused. Former voters are
+/// promoted once they are readmitted and have caught up.
 fn recovered_configuration(
     configuration: &Configuration,
     me: MemberId,
@@ -426,7 +429,9 @@ fn recovered_configuration(
     members: &[u64],
     mut next_random: impl FnMut() -> u64,
 ) -> Configuration {
+    let voters = returning_voters(configuration, members);
     let kept = configuration.members().filter(|(member, _)| members.contains(&member.id.node.0));
+
     mark_witness(Configuration::with_roles(kept.map(|(member, _)| {
         let node = member.id.node;
         let info = MemberInfo::decode(&member.info).unwrap_or_default();
@@ -438,8 +443,35 @@ fn recovered_configuration(
         bug!(RecoveryKeepsIncarnations =>
             return (Member { id: member.id, info }, MemberRole::Learner));
         let placeholder = MemberId::new(node, Incarnation(next_random()));
-        (Member { id: placeholder, info }, MemberRole::Learner)
+        let role = if voters.contains(&node.0) { MemberRole::Joining } else { MemberRole::Learner };
+        (Member { id: placeholder, info }, role)
     })))
+}
+
+/// Returns those of the `kept` members that should vote after a recovery.
+fn returning_voters(configuration: &Configuration, kept: &[u64]) -> Vec<u64> {
+    let mut on_disk = Vec::new();
+    let mut diskless = Vec::new();
+    let mut drops_voter = false;
+
+    let will_vote = |role: MemberRole| role.is_new_voter() || role == MemberRole::Joining;
+    for (member, _) in configuration.members().filter(|(_, role)| will_vote(*role)) {
+        let node = member.id.node.0;
+        let info = MemberInfo::decode(&member.info).unwrap_or_default();
+        if !kept.contains(&node) {
+            drops_voter = true;
+        } else if info.storage == StorageKind::Disk && !info.is_witness() {
+            on_disk.push(node);
+        } else {
+            diskless.push(node);
+        }
+    }
+
+    // Among fewer voters, the witness and the members in memory could become a quorum.
+    if drops_voter && diskless.len() >= on_disk.len() {
+        return on_disk;
+    }
+    [on_disk, diskless].concat()
 }
 
 /// The contents of the surviving member's storage.
@@ -613,6 +645,26 @@ mod tests {
         assert_eq!(next.members().len(), 2);
         assert_eq!(next.role(id(3)), None);
         let placeholder = MemberId::new(NodeId(3), Incarnation(1));
-        assert_eq!(next.role(placeholder), Some(MemberRole::Learner));
+        assert_eq!(next.role(placeholder), Some(MemberRole::Joining));
+    }
+
+    #[test]
+    fn returning_voters_exclude_learners_and_new_diskless_quorum() {
+        let in_memory = |node| Member {
+            info: MemberInfo { storage: StorageKind::Memory, ..MemberInfo::default() }.encode(),
+            ..member(node)
+        };
+        let configuration = Configuration::with_roles([
+            (member(1), MemberRole::Voter),
+            (member(2), MemberRole::Voter),
+            (member(3), MemberRole::Joining),
+            (member(4), MemberRole::Learner),
+            (in_memory(5), MemberRole::Voter),
+            (in_memory(6), MemberRole::Voter),
+        ]);
+
+        assert_eq!(returning_voters(&configuration, &[1, 2, 3, 4, 5, 6]), [1, 2, 3, 5, 6]);
+        assert_eq!(returning_voters(&configuration, &[1, 2, 5]), [1, 2, 5]);
+        assert_eq!(returning_voters(&configuration, &[1, 5, 6]), [1]);
     }
 }

@@ -6,7 +6,7 @@
 use super::rpc::{CallId, Rpc, RpcCaller, respond_to_call};
 use crate::cluster::control::{Call, CallNumber, RpcResponse};
 use crate::cluster::fault_tolerance::Layout;
-use crate::cluster::member_info::{MemberInfo, epoch_of};
+use crate::cluster::member_info::{MemberInfo, epoch_of, recovery_count};
 use crate::cluster::members::{
     Attempt, Change, LeaderRequest, LeaderResponse, Promotion, Refusal, Risk, StorageKind,
 };
@@ -300,7 +300,10 @@ fn plan_change(
     let is_started = attempt == Attempt::Retry
         && config_index != expected_index
         && (current.is_joint() || is_already_applied(cx, change, current));
-    if is_started || repeats_witness_replacement(cx, change, current) {
+    if is_started
+        || repeats_witness_replacement(cx, change, current)
+        || repeats_recovery_step(cx, change, current)
+    {
         return Ok(if is_committed && !current.is_joint() {
             ChangePlan::Done(config_index)
         } else {
@@ -358,6 +361,20 @@ fn repeats_witness_replacement(cx: &Context, change: &Change, current: &Configur
     new.incarnation.0 == 0
         && current.member(new.id().node).is_some_and(is_unchanged)
         && (witness == new.id() || connected_replacement(cx, witness).is_none())
+}
+
+/// Whether the change is a step after a recovery that the leader has already taken by itself. Up to
+/// 0.1.5, the operator took these steps, so scripts expect them to succeed.
+fn repeats_recovery_step(cx: &Context, change: &Change, current: &Configuration) -> bool {
+    let Some(member) = current.member(NodeId(change.node())) else { return false };
+    let is_connected = || cx.transport.peers().iter().any(|peer| peer.member == Some(member.id));
+
+    let is_done = match change {
+        Change::Promote { .. } => current.role(member.id) == Some(MemberRole::Voter),
+        Change::Readmit { .. } => current.is_witness(member.id) && is_connected(),
+        _ => false,
+    };
+    is_done && recovery_count(epoch_of(current)) > 0
 }
 
 /// Translates a membership change into the steps that the Raft core applies to the
