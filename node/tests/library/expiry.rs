@@ -154,3 +154,36 @@ async fn failover_keeps_idle_time_but_not_the_outage() {
     wait(2).await;
     assert_eq!(logins().await, 0);
 }
+
+#[tokio::test(start_paused = true)]
+async fn clean_stop_loses_no_log_time() {
+    const IDLE: Duration = Duration::from_secs(30);
+
+    let mut cluster = Cluster::<Logins>::start(3).await;
+    cluster[1].propose(("ada".into(), 100 * IDLE)).await.unwrap();
+
+    // The leader stops first, second, last, and together with its followers.
+    for position in [Some(0), Some(1), Some(2), None] {
+        // By then, clock entries are a minute apart.
+        tokio::time::sleep(4 * IDLE).await;
+        let mut ids = cluster.leader_and_followers::<3>().await;
+        let (_, before) = cluster[1].propose(("bob".into(), IDLE * 2)).await.unwrap().reply;
+        tokio::time::sleep(IDLE).await;
+
+        if let Some(position) = position {
+            ids.swap(0, position);
+            cluster.stop(ids).await;
+        } else {
+            tokio::join!(cluster[1].shutdown(), cluster[2].shutdown(), cluster[3].shutdown());
+        }
+
+        // Any two members must have the time.
+        let leader = ids[position.unwrap_or(0)];
+        for id in ids.into_iter().filter(|id| *id != leader) {
+            cluster.open(id).await;
+        }
+        let after = cluster[cluster.leader().await].read(|state| state.now).await.unwrap();
+        assert!(after >= before + IDLE, "{position:?}: only {:?} have passed", after - before);
+        cluster.open(leader).await;
+    }
+}

@@ -125,6 +125,8 @@ struct Shutdown {
     stop: Stop,
     /// The tick at which the member stops even if it is still waiting.
     deadline: u64,
+    /// The last index before the clock entry that this member has proposed for its stop, if any.
+    clock_entry_after: Option<Index>,
 }
 
 /// The purpose for which a member uses its cluster secrets.
@@ -443,8 +445,8 @@ impl Context {
     /// Starts a graceful shutdown, and a leadership transfer if this member is the leader. The
     /// member stops once the transfer has completed and all callers have a response, or after two
     /// configured election timeouts or the time for an exchange, whichever is longer, plus the
-    /// successor's syncs.
-    pub(crate) fn begin_shutdown(&mut self, stop: Stop) {
+    /// successor's syncs. Within that time, it also waits for an entry after `clock_entry_after`.
+    pub(crate) fn begin_shutdown(&mut self, stop: Stop, clock_entry_after: Option<Index>) {
         if self.shutdown.is_some() {
             return;
         }
@@ -453,7 +455,8 @@ impl Context {
         let successor_ms = SUCCESSOR_EXCHANGES * self.exchange_syncs_ms();
         let successor_ticks = successor_ms.div_ceil(millis(self.config.tick));
         let timeout_ticks = self.exchange_ticks(ticks_min) + successor_ticks;
-        self.shutdown = Some(Shutdown { stop, deadline: self.ticks() + timeout_ticks });
+        let deadline = self.ticks() + timeout_ticks;
+        self.shutdown = Some(Shutdown { stop, deadline, clock_entry_after });
 
         if self.is_leader()
             && let Some(to) = self.best_successor()
@@ -471,11 +474,29 @@ impl Context {
     pub(crate) fn check_shutdown(&self, is_drained: bool) -> Result<(), Stop> {
         let Some(shutdown) = &self.shutdown else { return Ok(()) };
         let awaits_transfer = self.is_leader() && self.best_successor().is_some();
+        let awaits_entry = shutdown.clock_entry_after.is_some_and(|index| self.awaits_entry(index));
 
-        if (awaits_transfer || !is_drained) && !self.schedule.has_reached(shutdown.deadline) {
+        let is_waiting = awaits_transfer || awaits_entry || !is_drained;
+        if is_waiting && !self.schedule.has_reached(shutdown.deadline) {
             return Ok(());
         }
         Err(shutdown.stop.clone())
+    }
+
+    /// Whether an entry after `index` can still become more likely to outlast this process.
+    fn awaits_entry(&self, index: Index) -> bool {
+        let status = self.raft.status();
+        let connected = self.connected_nodes();
+        if !self.is_leader() {
+            let has_leader = status.leader.is_some_and(|leader| connected.contains(&leader.node));
+            return has_leader && status.durable <= index;
+        }
+
+        // The next leader need not have an entry that is not committed.
+        let configuration = self.raft.configuration();
+        let followers = configuration.data_voters().filter(|node| connected.contains(node)).count();
+        let can_commit = followers + 1 >= quorum::majority(configuration.voters().count());
+        status.durable <= index || (can_commit && status.committed <= index)
     }
 
     /// The ids of the peers that are currently connected, directly or through relays.

@@ -2,6 +2,7 @@
 
 use super::Driver;
 use super::lifecycle::phases::{Handling, InputKind};
+use super::machine::clock_entries::ClockEntries;
 use super::requests::group::OpenGroup;
 use super::requests::proposals::Proposal;
 use super::requests::reads::ReadMode;
@@ -26,7 +27,13 @@ impl Driver {
         if let Some(group) = self.requests.open.close_proposals() {
             self.start_proposals(group);
         }
-        self.cx.begin_shutdown(Stop::Shutdown);
+
+        // A leader accepts no proposal once it has begun to transfer its leadership.
+        let mut clock_entry_after = None;
+        if !self.cx.is_stopping() && self.startup.lifecycle.handles(InputKind::QuorumRequest) {
+            clock_entry_after = ClockEntries::propose_before_stop(&mut self.cx, &self.log.writer);
+        }
+        self.cx.begin_shutdown(Stop::Shutdown, clock_entry_after);
     }
 
     /// Starts the open group of proposals, unless it should keep growing.

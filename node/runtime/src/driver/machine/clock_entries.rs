@@ -85,6 +85,24 @@ impl ClockEntries {
         }
     }
 
+    /// Records log time before a voter stops, because the time since the last entry is known only
+    /// in memory. A follower does so too, as the leader may have no quorum left at its own stop.
+    /// Returns the index after which the entry will be.
+    pub(crate) fn propose_before_stop(cx: &mut Context, log: &LogWriter) -> Option<Index> {
+        let is_data_voter = cx.raft.configuration().is_voter(cx.me) && !cx.is_witness;
+        let can_append = cx.raft.leader().is_some() && !log.is_disk_full();
+
+        // The interval of a new leader is the shortest.
+        if !(is_data_voter && can_append && cx.system.needs_clock_entry(0)) {
+            return None;
+        }
+
+        let last = cx.raft.status_summary().last.index;
+        cx.read_clock();
+        cx.propose_system(&Command::AdvanceClock);
+        Some(last)
+    }
+
     /// Proposes the command that the state needs or that was requested, if any.
     fn propose_needed(&mut self, cx: &mut Context, applied: Index, leader_for_ms: u64) {
         let needed = cx.system.next_leader_command(&*cx.env.entropy, leader_for_ms);

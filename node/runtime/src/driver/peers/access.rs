@@ -320,7 +320,7 @@ impl PeerAccess {
         let is_newer = self.last_membership_index.is_some_and(|last| last < *index);
         if is_newer && !committed.contains(cx.me) {
             let stop = removal_reason(cx.me, node_id_holder(committed, cx.me), *index);
-            cx.begin_shutdown(stop);
+            cx.begin_shutdown(stop, None);
         }
     }
 

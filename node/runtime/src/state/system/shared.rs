@@ -375,7 +375,7 @@ impl SharedState {
     /// Returns whether the leader should propose a clock entry, which only advances log time. That
     /// is the case if an item is due to expire, or if some state depends on log time and the last
     /// entry is older than the clock entry interval.
-    fn needs_clock_entry(&self, leader_for_ms: u64) -> bool {
+    pub(crate) fn needs_clock_entry(&self, leader_for_ms: u64) -> bool {
         self.ms_until_clock_entry(leader_for_ms) == Some(0)
     }
 
