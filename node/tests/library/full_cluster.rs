@@ -36,6 +36,19 @@ async fn low_disk_is_a_problem_before_it_is_full() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn read_behind_full_disk_names_the_disk() {
+    let cluster = start().await;
+    let [leader, full, _] = cluster.leader_and_followers().await;
+    cluster.disk(full).set_capacity(0);
+    while cluster[full].status_now().disk.state != holm::DiskState::Full {
+        cluster[leader].propose(Command::Add { name: "sum".into(), by: 1 }).await.unwrap();
+    }
+
+    assert_eq!(cluster[full].read(|_| ()).await, Err(holm::Error::DiskFull));
+    assert!(cluster[full].read_local(|_| ()).await.is_ok());
+}
+
+#[tokio::test(start_paused = true)]
 async fn reads_resume_after_any_restart() {
     let mut cluster = start().await;
     for count in [1, 2, 3, 1, 3] {

@@ -109,7 +109,8 @@ pub enum Error {
     },
     /// A backup could not be written. The backup is incomplete.
     Write(String),
-    /// The member's disk is full, so it accepts no proposals. The command had no effect.
+    /// The member's disk is full, so it accepts no proposals, and can't store the entries that a
+    /// read needs. The request had no effect.
     DiskFull,
     /// The command would grow the built-in store beyond its
     /// [size limit](crate::NodeBuilder::store_bytes_max). The command had no effect.
@@ -258,12 +259,13 @@ impl Error {
     pub(crate) fn message(&self) -> ErrorMessage {
         let plain = ErrorMessage::without_hint;
         match self {
-            Self::Unavailable { waited } => ErrorMessage::new(
-                format!("no leader reached a quorum within {waited:?}"),
+            // A client makes several attempts, so the wait of the last one would mislead.
+            Self::Unavailable { .. } => ErrorMessage::new(
+                "no leader reached a quorum in time, or this member is behind it",
                 "nothing was changed, try again",
             ),
-            Self::Unknown { waited } => ErrorMessage::new(
-                format!("the outcome is unknown after {waited:?}"),
+            Self::Unknown { .. } => ErrorMessage::new(
+                "the outcome is unknown after the timeout",
                 "retry with the same key, or read first",
             ),
             Self::KeyReused => key_reused(),

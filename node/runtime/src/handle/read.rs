@@ -10,6 +10,7 @@ mod shared;
 use crate::StateMachine;
 use crate::cluster::error::Error;
 use crate::cluster::problem::StateProblem;
+use crate::cluster::status::DiskState;
 use crate::driver::requests::memory_budget::{MemoryBudget, Reservation};
 use crate::driver::{DriverRequest, ReadMode};
 use crate::handle::member::machine::downcast;
@@ -282,7 +283,8 @@ impl Handle {
         }
     }
 
-    /// Like `request_error`, but also names a state machine that was busy for most of the wait.
+    /// Like `request_error`, but also names a state machine that was busy for most of the wait, and
+    /// a full disk that keeps this member behind its leader.
     fn read_error(&self, mode: ReadMode, deadline: &Deadline, failure: RequestError) -> Error {
         /// Ordinary work can keep a state machine busy for a shorter time.
         const BUSY_MIN: Duration = Duration::from_millis(100);
@@ -293,11 +295,17 @@ impl Handle {
             ReadMode::ReadIndex | ReadMode::Lease => self.status.borrow().leader.is_some(),
         };
 
+        let is_held_back = self.with_status(|status| {
+            status.disk.state == DiskState::Full
+                && status.leader.is_some_and(|id| id != status.node)
+        });
+
         let busy = Duration::from_millis(self.report.read().applier_busy_ms);
         match self.request_error(deadline, failure) {
             Error::Unavailable { waited } if was_ready && busy > BUSY_MIN.max(waited / 2) => {
                 Error::StateUnavailable { problem: StateProblem::Stalled }
             }
+            Error::Unavailable { .. } if is_held_back => Error::DiskFull,
             error => error,
         }
     }
