@@ -364,8 +364,9 @@ impl Link {
         // address.
         let address = self.shared.next_dial_address(&self.peer);
         self.peer.record_dial_failure(error.to_string());
-        if let Some((reason, detail)) = error.refusal() {
-            self.shared.record_refusal(&address, reason, detail);
+        if let DialError::Refused(error) = &error {
+            self.peer.record_failed_handshake(error);
+            self.shared.record_refusal(&address, error.reason, &error.detail);
         }
 
         let failures = self.backoff.failures() + 1;

@@ -8,7 +8,9 @@ use crate::path::limits::{PeerLimits, SizeLimits};
 use crate::path::window::WINDOW_BYTES_MAX;
 use crate::path::{Path, PathEstimate, PathKind};
 use crate::relay::session::{PeerSessions, RelayChannel};
-use crate::status::{Counts, DropReason, PeerStatus, Reachability, Traffic};
+use crate::status::{
+    Counts, DropReason, HandshakeError, PeerStatus, Reachability, RefusalReason, Traffic,
+};
 use crate::transport::Inbound;
 use crate::wire::frame::FrameKind;
 use holm_raft_core::limit::{self, Limit};
@@ -107,7 +109,12 @@ struct Stats {
     dials_failed: u64,
     duplicates: u64,
     last_error: Option<PeerError>,
+    /// The latest refusal of a handshake, with its time. A failed dial would hide it as last error.
+    refusal: Option<(Instant, HandshakeError)>,
 }
+
+/// The time for which a refusal explains a missing link. A refused peer dials again far sooner.
+const REFUSAL_LIFETIME: Duration = Duration::from_secs(10);
 
 /// The kind of a peer's last error, with its message.
 #[derive(Debug)]
@@ -146,6 +153,7 @@ impl PeerHandle {
             dials_failed: 0,
             duplicates: 0,
             last_error: None,
+            refusal: None,
         };
 
         let peer = Self {
@@ -508,6 +516,25 @@ impl PeerHandle {
             PeerError::Clone(message) => Some(message.clone()),
             PeerError::Connection(_) => None,
         }
+    }
+
+    /// Remembers a failed handshake if its cause is a setting, and so needs an operator.
+    pub(crate) fn record_failed_handshake(&self, error: &HandshakeError) {
+        use RefusalReason::{Cluster, Destination, Epoch, Key, Secret, Security};
+        if matches!(error.reason, Cluster | Destination | Epoch | Key | Secret | Security) {
+            self.stats().refusal = Some((Instant::now(), error.clone()));
+        }
+    }
+
+    /// Returns the refusal that explains why the peer is unreachable, if there is one.
+    pub(crate) fn recent_refusal(&self) -> Option<(RefusalReason, String)> {
+        let stats = self.stats();
+        let (refused_at, error) = stats.refusal.as_ref()?;
+
+        // Anyone can claim an id, so a refusal says nothing about a peer that was connected then.
+        let was_unreachable = stats.reached == Reachability::Not && stats.since <= *refused_at;
+        (was_unreachable && refused_at.elapsed() < REFUSAL_LIFETIME)
+            .then(|| (error.reason, error.detail.clone()))
     }
 
     /// Returns a snapshot of the peer's connection state and counters.

@@ -424,7 +424,8 @@ impl Shared {
             let theirs = &hello.cluster;
             let ours = &self.cluster;
             let detail = format!(
-                "the peer belongs to cluster {theirs:?}, but this member belongs to {ours:?}"
+                "the peer belongs to cluster {theirs:?}, but this member belongs to {ours:?}; \
+                 check the cluster name and the addresses on both sides"
             );
             return Err(HandshakeError::new(RefusalReason::Cluster, detail));
         }
@@ -477,7 +478,7 @@ impl Shared {
 fn epoch_mismatch(node: NodeId, peer_epoch: &str, local_epoch: Epoch) -> HandshakeError {
     let detail = format!(
         "member {node} is in {peer_epoch}, but this member is in {local_epoch}: one of them \
-         missed a recovery of the cluster, and can only rejoin with wiped storage"
+         missed a recovery of the cluster; that one can only rejoin with wiped storage"
     );
     HandshakeError::new(RefusalReason::Epoch, detail)
 }

@@ -299,6 +299,13 @@ impl Transport {
         self.shared.peer(node)?.clone_error()
     }
 
+    /// Returns the refusal of a handshake that explains why the peer `node` is unreachable.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn recent_refusal(&self, node: NodeId) -> Option<(RefusalReason, String)> {
+        self.shared.peer(node)?.recent_refusal()
+    }
+
     /// Returns the nodes whose handshakes have shown another epoch since the previous call.
     #[doc(hidden)]
     #[must_use]

@@ -432,4 +432,10 @@ holm_raft_core::mutations! {
     CommitHintNotSynced,
     /// A restarted member ignores the revocations beyond its commit hint.
     UnconfirmedRevocationIgnored,
+    /// The diagnosis advises to replace a member that is admitted, and is still catching up.
+    AdmittedMemberCalledLost,
+    /// The diagnosis advises to wait for a member that has lost its disk.
+    LostMemberCalledAdmitted,
+    /// The diagnosis names the leader instead of the member whose disk has failed.
+    DiskProblemBlamedOnLeader,
 }

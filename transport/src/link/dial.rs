@@ -8,7 +8,7 @@ use crate::link::{Pinned, sleep_until_optional};
 use crate::network::Stream;
 use crate::peer::PeerHandle;
 use crate::shared::Shared;
-use crate::status::{HandshakeError, RefusalReason};
+use crate::status::HandshakeError;
 use holm_raft_core::bug;
 use holm_raft_core::probe::{self, Periodic, Probe};
 use std::future::poll_fn;
@@ -215,17 +215,6 @@ async fn next_finished(attempts: &mut Vec<Attempt>) -> (Attempt, Result<Stream, 
         Poll::Pending
     })
     .await
-}
-
-impl DialError {
-    /// Returns the reason and the detail message if the dial failed in the handshake, so that the
-    /// caller can count the refusal.
-    pub(crate) fn refusal(&self) -> Option<(RefusalReason, &str)> {
-        match self {
-            Self::Refused(error) => Some((error.reason, &error.detail)),
-            _ => None,
-        }
-    }
 }
 
 /// Exponential backoff with jitter for redialling.

@@ -73,23 +73,21 @@ pub(crate) async fn accept_handshake(
     }
 
     // Without credentials, links are unencrypted, and the dialler identifies itself in plaintext.
-    match shared.credentials() {
-        None => {
-            let hello = Hello::decode(&body)?;
-            let member = MemberId::new(header.source, hello.incarnation);
-            if header.destination == ANY_MEMBER {
-                shared.check_cluster(&hello)?;
-                return handshake.serve_non_member(member, None).await.map(|()| None);
-            }
-
-            shared.check_hello(&hello, header)?;
-            let process = ProcessId::new(member, hello.start_id);
-            Ok(Some(handshake.into_connection(process, Dialler::Peer)))
-        }
+    let result = match shared.credentials() {
+        None => handshake.accept_insecure(header, &body).await,
         Some(credentials) => {
             handshake.accept_encrypted(&credentials, opening.challenge, header, &body).await
         }
+    };
+
+    // The dialler learns no reason, so only this member can report it.
+    if let Err(error) = &result
+        && header.destination != ANY_MEMBER
+        && let Some(peer) = shared.peer(header.source)
+    {
+        peer.record_failed_handshake(error);
     }
+    result
 }
 
 /// Runs the dialling side of the handshake, and verifies that the other end is `peer`. Fails if
@@ -103,10 +101,10 @@ pub(crate) async fn dial_handshake(
 
     // The acceptor's first frame, the opening, states whether its links are encrypted. This member
     // has credentials only if its own links are encrypted.
-    let Frame { body, .. } = handshake.frames.receive().await?;
+    let Frame { header, body } = handshake.frames.receive().await?;
     let opening = Opening::decode(&body)?;
 
-    match (shared.credentials(), opening.security) {
+    let result = match (shared.credentials(), opening.security) {
         (None, LinkSecurity::Insecure) => handshake.dial_insecure(peer).await,
         (Some(credentials), LinkSecurity::Encrypted) => {
             handshake.dial_encrypted(&credentials, opening, peer).await
@@ -121,13 +119,48 @@ pub(crate) async fn dial_handshake(
             "the peer's links are insecure, but this member's are encrypted; configure the \
              same secrets on both, or set insecure = true on both",
         ))),
+    };
+    result.map_err(|error| explain_silence(error, peer, header.source))
+}
+
+/// A member refuses a dialler without a response. Adds what the dialler of `peer` knows about the
+/// reason, given the id of the `acceptor`.
+fn explain_silence(error: DialError, peer: NodeId, acceptor: NodeId) -> DialError {
+    let DialError::Refused(HandshakeError { reason: RefusalReason::Silent, detail }) = error else {
+        return error;
+    };
+
+    if acceptor != peer {
+        let detail =
+            format!("member {acceptor} responded instead of member {peer}; check the addresses");
+        return HandshakeError::new(RefusalReason::Destination, detail).into();
     }
+    let detail = format!("{detail} (it may have another secret, cluster name or topology)");
+    HandshakeError::new(RefusalReason::Silent, detail).into()
 }
 
 impl<'a> Handshake<'a> {
     fn new(shared: &'a Shared, stream: Stream) -> Self {
         let frames = FrameStream::new(stream, shared.me.node);
         Self { shared, frames, started_at: Instant::now() }
+    }
+
+    /// Like [`accept_encrypted`](Self::accept_encrypted), given the dialler's plaintext `hello`.
+    async fn accept_insecure(
+        self,
+        header: Header,
+        hello: &[u8],
+    ) -> Result<Option<Connection>, HandshakeError> {
+        let hello = Hello::decode(hello)?;
+        let member = MemberId::new(header.source, hello.incarnation);
+        if header.destination == ANY_MEMBER {
+            self.shared.check_cluster(&hello)?;
+            return self.serve_non_member(member, None).await.map(|()| None);
+        }
+
+        self.shared.check_hello(&hello, header)?;
+        let process = ProcessId::new(member, hello.start_id);
+        Ok(Some(self.into_connection(process, Dialler::Peer)))
     }
 
     /// Runs the responder's side of the Noise handshake, given the dialler's `first` message.

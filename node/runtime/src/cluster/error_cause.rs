@@ -20,6 +20,10 @@ pub enum ErrorCause {
     OtherStateMachine,
     /// Two processes ran as the member, on copies of the same storage.
     RunsTwice,
+    /// The member uses a secret that the reporting member does not have.
+    OtherSecret,
+    /// The member's handshakes fail for another reason, such as its key, id, cluster or epoch.
+    Handshake,
     /// A cause that a later version has added.
     #[serde(other)]
     Unknown,

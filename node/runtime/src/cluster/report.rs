@@ -8,7 +8,7 @@ use crate::cluster::description::ClusterDescription;
 use crate::cluster::disk_space::DiskSpace;
 use crate::cluster::error_cause::{ErrorCause, MemberCause};
 use crate::cluster::fault_tolerance::{FaultTolerance, Situation};
-use crate::cluster::members::MemberRole;
+use crate::cluster::members::{IncarnationNumber, MemberRole};
 use crate::cluster::placement::Placement;
 use crate::cluster::problem::StateProblem;
 use crate::cluster::status::Status;
@@ -26,7 +26,7 @@ use tokio::time::Instant;
 /// All that a member reports about itself. Returned by [`Node::report`](crate::Node::report).
 ///
 /// A field is empty if the member's version does not report it. A peer's report lacks the fields
-/// after `deliveries`.
+/// after `data_directories`.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 #[non_exhaustive]
@@ -60,6 +60,12 @@ pub struct MemberReport {
     /// The deliveries of events, while the member leads. Peers get only the 16 that wait longest.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub deliveries: Vec<DeliveryReport>,
+    /// The incarnation of each member in the newest configuration. Another one has lost its disk.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) incarnations: BTreeMap<u64, IncarnationNumber>,
+    /// If several directories hold the member's data: the one in use, followed by the others.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub data_directories: Vec<String>,
     /// The [name of the build](crate::NodeBuilder::build_name), and the version of Holm.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub build: Option<String>,

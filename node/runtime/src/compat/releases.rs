@@ -17,7 +17,8 @@
 //! Since 0.1.4, the response to a status call may end with a trailer:
 //! `255 │ causes of errors │ health of writes │ optional summary of access rules │ certificates │
 //! clusters │ since 0.1.5, optional error of a reload │ optional disk space │ deliveries │
-//! ignored`. An older version still decodes such a status, but not its URL.
+//! since 0.1.6, incarnations │ data directories │ ignored`. An older version still decodes such a
+//! status, but not its URL.
 
 use crate::cluster::capabilities::{Capabilities, Capability};
 use crate::cluster::certificate::REPORTED_CERTIFICATES_MAX;
@@ -154,6 +155,8 @@ pub(crate) fn encode_report(report: &MemberReport) -> Vec<u8> {
         &report.reload_error,
         report.disk_space,
         &report.deliveries[..report.deliveries.len().min(REPORTED_DELIVERIES_MAX)],
+        &report.incarnations,
+        &report.data_directories,
     );
     postcard::to_extend(&trailer, encode_status(report)).expect("a trailer is always serializable")
 }
@@ -178,6 +181,8 @@ pub(crate) fn decode_report(response: &[u8]) -> Option<(MemberReport, u8)> {
         reload_error: take_field(trailer).flatten(),
         disk_space: take_field(trailer).flatten(),
         deliveries: take_field(trailer).unwrap_or_default(),
+        incarnations: take_field(trailer).unwrap_or_default(),
+        data_directories: take_field(trailer).unwrap_or_default(),
         status,
         page_url,
         ..MemberReport::default()
@@ -214,6 +219,8 @@ mod tests {
             (&[255, 1, 7, 1], Some(ErrorCause::Outdated)),
             (&[255, 1, 7, 2], Some(ErrorCause::OtherStateMachine)),
             (&[255, 1, 7, 3], Some(ErrorCause::RunsTwice)),
+            (&[255, 1, 7, 4], Some(ErrorCause::OtherSecret)),
+            (&[255, 1, 7, 5], Some(ErrorCause::Handshake)),
             (&[255, 1, 7, 99, 255], Some(ErrorCause::Unknown)),
         ] {
             let bytes = [&released, trailer].concat();
@@ -231,9 +238,13 @@ mod tests {
         let of_0_1_4 = [&released[..], &[255, 1, 7, 1, 120, 1, 9, 0, 0, 0, 0]].concat();
         assert_eq!(decode_report(&of_0_1_4).unwrap().0.writes, Some(writes));
 
+        let of_0_1_5 = [&of_0_1_4[..], &[1, 1, b'x', 0, 0]].concat();
+        assert_eq!(decode_report(&of_0_1_5).unwrap().0.reload_error, report.reload_error);
+
+        report.data_directories = vec!["d".into()];
         let current = encode_report(&report);
-        assert_eq!(current, [&of_0_1_4[..], &[1, 1, b'x', 0, 0]].concat());
-        assert_eq!(decode_report(&current).unwrap().0.reload_error, report.reload_error);
+        assert_eq!(current, [&of_0_1_5[..], &[0, 1, 1, b'd']].concat());
+        assert_eq!(decode_report(&current).unwrap().0.data_directories, ["d"]);
     }
 
     #[test]

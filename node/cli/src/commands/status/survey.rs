@@ -194,6 +194,9 @@ fn fill_gaps(report: &mut MemberReport, direct: &MemberReport) {
     if report.deliveries.is_empty() {
         report.deliveries.clone_from(&direct.deliveries);
     }
+    if report.data_directories.is_empty() {
+        report.data_directories.clone_from(&direct.data_directories);
+    }
     if report.reload_error.is_none() {
         report.reload_error.clone_from(&direct.reload_error);
     }

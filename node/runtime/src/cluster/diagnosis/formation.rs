@@ -4,6 +4,7 @@
 use super::{Cluster, Problem, ProblemCode, Severity, name_members};
 use crate::cluster::description::{SPLIT_HINT, describe_split, distinct_clusters};
 use crate::cluster::status::{Role, Status};
+use holm_raft_core::bug;
 
 impl Cluster<'_> {
     /// Reports the separate clusters that members have found, or to which the endpoints belong.
@@ -31,8 +32,8 @@ impl Cluster<'_> {
 
         let waiting = self.statuses.values().filter(|status| status.role() == Role::Waiting);
         let waiting: Vec<u64> = waiting.map(|status| status.node).collect();
-        let is_blocked =
-            self.latest.members.iter().any(|member| self.find_refusal(member.node).is_some());
+        let is_refused = |id| self.find_refusal(id).or(self.find_failed_handshake(id)).is_some();
+        let is_blocked = self.latest.members.iter().any(|member| is_refused(member.node));
         let hint = if is_blocked {
             "fix the members' problems below".to_owned()
         } else if waiting.is_empty() {
@@ -62,6 +63,13 @@ impl Cluster<'_> {
     /// Returns whether a member has responded, but has no vote because its storage is empty.
     fn has_empty_storage(&self, id: u64) -> bool {
         self.statuses.get(&id).is_some_and(|status| status.role() == Role::Waiting)
+    }
+
+    /// Returns whether the cluster has admitted the storage of the member with this `status`.
+    pub(super) fn is_admitted(&self, status: &Status) -> bool {
+        bug!(AdmittedMemberCalledLost => return false);
+        bug!(LostMemberCalledAdmitted => return true);
+        self.reports[&self.latest.node].incarnations.get(&status.node) == Some(&status.incarnation)
     }
 
     /// Reports that no quorum is possible, even if all other members are started.

@@ -1,6 +1,7 @@
 //! Finds the members that can't reach each other as they should.
 
-use super::{Cluster, Problem, ProblemCode, Severity, is_unrouted, name_members, peer};
+use super::{Cluster, Problem, ProblemCode, Severity, is_unrouted, last_error, name_members, peer};
+use crate::cluster::error_cause::ErrorCause;
 use crate::cluster::route::Route;
 use crate::cluster::status::{Role, Status};
 use std::collections::BTreeSet;
@@ -93,16 +94,36 @@ impl<'a> Cluster<'a> {
             // A member uses its first secret, and accepts all of its secrets.
             let refusers = statuses().filter(|other| !other.secrets.contains(&user.secrets[0]));
             let refusers: Vec<u64> = refusers.map(|status| status.node).collect();
-            (!refusers.is_empty()).then(|| {
-                let id = user.node;
-                let refusers = name_members(&refusers);
-                Severity::Persistent.problem_at(
-                    id,
-                    ProblemCode::SecretMismatch,
-                    format!("the secret that member {id} uses is unknown to {refusers}"),
-                    "give all members the same secrets file, and send them SIGHUP",
-                )
-            })
+            (!refusers.is_empty()).then(|| unknown_secret(user.node, &refusers))
         })
     }
+
+    /// Reports a member that runs, but can't respond because its handshakes fail.
+    pub(super) fn find_failed_handshake(&self, id: u64) -> Option<Problem> {
+        if self.is_up(id) {
+            return None;
+        }
+
+        self.statuses.iter().find_map(|(&refuser, status)| {
+            match self.reports[&refuser].cause(id)? {
+                ErrorCause::OtherSecret => Some(unknown_secret(id, &[refuser])),
+                ErrorCause::Handshake => {
+                    let error = last_error(status, id)?;
+                    let text = format!("member {refuser} can't connect with member {id}: {error}");
+                    Some(Severity::Persistent.reported(ProblemCode::Refused, &text).at(id))
+                }
+                _ => None,
+            }
+        })
+    }
+}
+
+fn unknown_secret(user: u64, refusers: &[u64]) -> Problem {
+    Severity::Persistent.problem_at(
+        user,
+        ProblemCode::SecretMismatch,
+        format!("the secret that member {user} uses is unknown to {}", name_members(refusers)),
+        "give all members the same secrets file, and send them SIGHUP; if they come from several \
+         runs of `holm init`, use the files of only one",
+    )
 }

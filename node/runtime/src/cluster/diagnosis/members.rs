@@ -6,10 +6,18 @@ use super::{Cluster, Problem, ProblemCode, Severity, has_route, last_error, reco
 use crate::cluster::error_cause::ErrorCause;
 use crate::cluster::report::Counters;
 use crate::cluster::status::{MemberStatus, Role, Status};
-use holm_transport::listen;
 
 /// The number of entries by which a member that makes progress may be behind the leader.
 const LAG_ENTRIES_MAX: u64 = 10_000;
+
+/// The remedy for a member whose data is in several directories.
+pub const DUPLICATE_DATA_HINT: &str = "move the unused directory aside, and restart the member; to \
+     use that place, stop the member first, and then move its current directory there";
+
+/// Describes the member `id`, whose data is in the directory `used`, and also in `others`.
+pub fn describe_duplicate_data(id: u64, used: &str, others: &[String]) -> String {
+    format!("member {id} uses the data in {used}, and ignores its data in {}", others.join(" and "))
+}
 
 impl Cluster<'_> {
     /// Reports the problems that a responding member's own report shows.
@@ -36,6 +44,12 @@ impl Cluster<'_> {
                 description,
                 hint,
             ));
+        }
+
+        if let [used, others @ ..] = &self.reports[&id].data_directories[..] {
+            let description = describe_duplicate_data(id, used, others);
+            let code = ProblemCode::DuplicateData;
+            problems.push(Severity::Warning.problem_at(id, code, description, DUPLICATE_DATA_HINT));
         }
         problems
     }
@@ -94,6 +108,10 @@ impl Cluster<'_> {
             ));
         }
 
+        if let Some(problem) = self.find_failed_handshake(id) {
+            return Some(problem);
+        }
+
         let response = self.survey.cluster.members.iter().find(|response| response.node == id);
         let call_error = response.and_then(|response| response.error.as_ref());
         // While a route exists, the last error belongs to an earlier connection.
@@ -103,7 +121,7 @@ impl Cluster<'_> {
             id,
             ProblemCode::Unreachable,
             format!("member {id} is unreachable: {error}"),
-            unreachable_hint(member),
+            "start it, or check its log output, its address and the network",
         ))
     }
 
@@ -150,6 +168,11 @@ impl Cluster<'_> {
                 "is not in the cluster".into(),
                 "add it (see `holm members add --help`), or stop it".into(),
             ),
+            Role::Waiting | Role::Forming if self.is_admitted(status) => (
+                ProblemCode::Lagging,
+                "is admitted, and has yet to receive the state".into(),
+                "wait; a snapshot takes time on a slow link, and needs a leader".into(),
+            ),
             Role::Waiting | Role::Forming => (
                 ProblemCode::EmptyStorage,
                 "has empty storage, and does not vote".into(),
@@ -162,12 +185,7 @@ impl Cluster<'_> {
             ),
             _ => return None,
         };
-        let may_pass = matches!(
-            code,
-            ProblemCode::Starting | ProblemCode::EmptyStorage | ProblemCode::NotFollowing
-        );
-        let severity = if may_pass { Severity::Transient } else { Severity::Persistent };
-        Some(severity.problem_at(id, code, format!("member {id} {state}"), hint))
+        Some(severity_of_role(code).problem_at(id, code, format!("member {id} {state}"), hint))
     }
 
     /// Reports a member that is far behind the leader, or that is behind and applies nothing.
@@ -220,15 +238,12 @@ impl Cluster<'_> {
     }
 }
 
-/// Up to 0.1.4, `init` and `join` made a member listen on its host name.
-fn unreachable_hint(member: &MemberStatus) -> String {
-    let hint = "start it, or check its log output, its address and the network";
-    match member.address.as_deref().filter(|address| listen::has_host_name(address)) {
-        Some(address) => format!(
-            "{hint}; its own name may be loopback (127.0.1.1) there, so it needs listen = \"{}\"",
-            listen::address_for(address)
-        ),
-        None => hint.to_owned(),
+/// Tells the roles through which a healthy member passes from those that need an operator.
+const fn severity_of_role(code: ProblemCode) -> Severity {
+    use ProblemCode::{EmptyStorage, Lagging, NotFollowing, Starting};
+    match code {
+        Starting | EmptyStorage | Lagging | NotFollowing => Severity::Transient,
+        _ => Severity::Persistent,
     }
 }
 

@@ -96,6 +96,7 @@ impl Severity {
 
 /// The kind of a [`Problem`]. It is displayed and serialized in snake case, such as `no_quorum`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[cfg_attr(any(test, feature = "testing"), derive(serde::Deserialize))]
 #[serde(rename_all = "snake_case")]
 #[non_exhaustive]
 pub enum ProblemCode {
@@ -129,7 +130,7 @@ pub enum ProblemCode {
     ReportMissing,
     /// A member has lost data that it acknowledged.
     RolledBack,
-    /// A member's build is too old, or is another program.
+    /// A member's build is too old, is another program, or fails its handshakes.
     Refused,
     /// A member's log contradicts the leader's.
     Diverged,
@@ -143,11 +144,11 @@ pub enum ProblemCode {
     OtherEpoch,
     /// A process that responded is not in the cluster.
     NotMember,
-    /// A member has lost its disk, or has yet to get the log.
+    /// A member has lost its disk, and is not readmitted yet.
     EmptyStorage,
     /// A member does not follow the leader.
     NotFollowing,
-    /// A member is far behind, or is behind and applies nothing.
+    /// A member has yet to get the state, is far behind, or is behind and applies nothing.
     Lagging,
     /// Two processes run on copies of one member's storage.
     RunsTwice,
@@ -185,6 +186,8 @@ pub enum ProblemCode {
     DeliveryStalled,
     /// An endpoint of `holm status` did not respond, or belongs to another cluster.
     Endpoint,
+    /// Several directories hold a member's data.
+    DuplicateData,
 }
 
 impl fmt::Display for Verdict {

@@ -4,6 +4,7 @@ use super::{Cluster, Problem, ProblemCode, Severity, peer};
 use crate::cluster::members::MemberRole;
 use crate::cluster::status::{DiskState, DiskStatus, Status};
 use crate::cluster::write_health::{OUTAGE_MS_MIN, WriteHealth};
+use holm_raft_core::bug;
 use std::time::Duration;
 
 /// The wait for a commit from which the survey watches whether it ends, in milliseconds.
@@ -60,6 +61,8 @@ impl Cluster<'_> {
                 "free disk space; the member resumes by itself",
             ),
         };
+        bug!(DiskProblemBlamedOnLeader =>
+            return Some(severity.problem_at(self.latest.node, code, "disk", hint)));
         Some(severity.problem_at(
             status.node,
             code,

@@ -131,7 +131,8 @@ impl HealthLog {
                 "the cluster is not formed after {seconds} s; start every member of the topology \
                  with --bootstrap"
             ),
-            Role::Waiting => tracing::warn!(
+            // Only a member that is admitted learns a term.
+            Role::Waiting if term == 0 => tracing::warn!(
                 node,
                 "this member has empty storage and is in no cluster; add it (`holm members add`), \
                  readmit it (`holm members replace {node}`), or, if no member has data, restart \

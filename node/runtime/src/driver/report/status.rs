@@ -31,7 +31,7 @@ use crate::storage::alarm::Alarm;
 use bytes::Bytes;
 use holm_raft_core as raft;
 use holm_raft_core::{MemberId, MemberRole, NodeId};
-use holm_transport::PeerStatus;
+use holm_transport::{PeerStatus, RefusalReason};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -209,6 +209,7 @@ impl Reporter {
             report.writes = Some(writes);
             report.witness = witness;
             report.situation = situation;
+            report.incarnations = incarnations(cx);
         });
         self.published_at_ms = cx.uptime_ms();
     }
@@ -416,7 +417,19 @@ fn find_refusal(cx: &Context, sources: Sources<'_>, node: NodeId) -> Option<(Err
     if let Some(message) = cx.capabilities.describe_mismatch(node) {
         return Some((ErrorCause::OtherStateMachine, message));
     }
-    cx.transport.clone_error(node).map(|message| (ErrorCause::RunsTwice, message))
+    if let Some(message) = cx.transport.clone_error(node) {
+        return Some((ErrorCause::RunsTwice, message));
+    }
+
+    match cx.transport.recent_refusal(node)? {
+        (RefusalReason::Secret, message) => Some((ErrorCause::OtherSecret, message)),
+        (_, message) => Some((ErrorCause::Handshake, message)),
+    }
+}
+
+fn incarnations(cx: &Context) -> BTreeMap<u64, IncarnationNumber> {
+    let ids = cx.raft.configuration().members().map(|(member, _)| member.id);
+    ids.map(|id| (id.node.0, IncarnationNumber(id.incarnation.0))).collect()
 }
 
 /// Returns the link matrix: for each known member, the members to which it has a direct link.
