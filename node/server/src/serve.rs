@@ -43,6 +43,9 @@ pub enum ServeError {
     /// The member failed to start.
     #[error("{0}")]
     Start(String),
+    /// The member's settings contradict each other, or its data.
+    #[error("{0}")]
+    Config(String),
     /// The member's log or snapshots are unusable.
     #[error("{0}")]
     Log(String),
@@ -75,6 +78,15 @@ impl Bootstrap {
     }
 }
 
+/// What the member reports about the data directories that its settings name.
+#[derive(Debug)]
+pub struct DataDirectories {
+    /// If several hold its data: the one in use, followed by the others.
+    pub paths: Vec<String>,
+    /// The line for its log, if it ignores data or a setting.
+    pub warning: Option<String>,
+}
+
 /// Opens the node and serves HTTP until shutdown is requested or the node stops. On each reload
 /// signal, calls `load_config` and applies the settings that can change at run time.
 // Neither generic nor `async`, so that it is compiled with this crate's optimization level.
@@ -83,12 +95,19 @@ pub fn serve(
     runtime: &tokio::runtime::Runtime,
     config: ServeConfig,
     http_options: HttpOptions,
+    data_directories: DataDirectories,
     load_config: &dyn Fn() -> Result<HttpOptions, FileError>,
     bootstrap: Bootstrap,
     control: Control,
 ) -> Result<(), ServeError> {
-    let member: std::pin::Pin<Box<dyn Future<Output = _>>> =
-        Box::pin(run_member(config, http_options, load_config, bootstrap, control));
+    let member: std::pin::Pin<Box<dyn Future<Output = _>>> = Box::pin(run_member(
+        config,
+        http_options,
+        data_directories,
+        load_config,
+        bootstrap,
+        control,
+    ));
     runtime.block_on(member)
 }
 
@@ -96,10 +115,15 @@ pub fn serve(
 async fn run_member(
     config: ServeConfig,
     http_options: HttpOptions,
+    data_directories: DataDirectories,
     load_config: impl Fn() -> Result<HttpOptions, FileError>,
     bootstrap: Bootstrap,
     control: Control,
 ) -> Result<(), ServeError> {
+    if let Some(warning) = &data_directories.warning {
+        tracing::warn!("{warning}");
+    }
+
     let stop = &control.stop;
     let admin = &http_options.admin;
     let listener = admin.bind().await.map_err(|error| ServeError::Start(error.to_string()))?;
@@ -130,6 +154,7 @@ async fn run_member(
     };
     let node_or_stopped = open(&thread, builder, &storage, &listener, admin, stop.clone()).await?;
     let Some(node) = node_or_stopped else { return Ok(()) };
+    node.handle().update_report(|report| report.data_directories = data_directories.paths);
     log_addresses(&node, peer_address.as_deref());
     admin.announce(node.handle(), &listener);
 
@@ -265,6 +290,7 @@ impl ServeError {
             (OpenError::Listen { address, source }, _) => {
                 Self::Start(bind_error("listen", &address, &source))
             }
+            (OpenError::Config(reason), _) => Self::Config(reason),
             (error, _) => Self::Start(error.to_string()),
         }
     }

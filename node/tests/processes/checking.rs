@@ -37,7 +37,7 @@ fn check_reports_status_without_changes() {
     assert_contains(&cluster.holm(1, CHECK).ok(), "up to entry");
     for (extra_args, code, expected) in [
         (&["--bootstrap"][..], 1, "node1/data: this storage holds member 1 of"),
-        (&["--cluster", "other"], 1, "belongs to a cluster other than other; correct cluster"),
+        (&["--cluster", "other"], 2, "belongs to a cluster other than other; correct cluster"),
         (&["--data-dir", "/dev/null/data"], 3, "data_dir /dev/null/data: not a directory; "),
         (&["--key", "/none"], 2, "key: /none cannot be read: No such file"),
     ] {

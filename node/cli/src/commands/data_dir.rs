@@ -1,6 +1,7 @@
 //! Keeps a member from missing its data if its file and its environment name different directories.
 
 use super::Failure;
+use holm_runtime::cluster::diagnosis::{DUPLICATE_DATA_HINT, describe_duplicate_data};
 use holm_runtime::config::settings::Settings;
 use holm_runtime::storage::contents::Contents;
 use holm_runtime::{Config, Storage};
@@ -42,35 +43,145 @@ pub(super) fn with_state_directory(config_path: &Path, overrides: &Overrides) ->
     overrides
 }
 
-/// Fails if the member's storage is empty, while an overridden directory holds its data.
-pub(super) fn check_overridden(config_path: &Path, config: &Config) -> Result<(), Failure> {
-    let chosen = match &config.storage {
-        Storage::Disk(path) => Some(path),
-        Storage::Memory => None,
-    };
+/// The directories that a member's settings name, but that it does not use.
+pub(super) struct Overridden {
+    /// The directory in use, unless the log is in memory.
+    chosen: Option<PathBuf>,
+    /// Those that hold the member's data.
+    with_data: Vec<PathBuf>,
+    /// Whether the chosen directory holds data or a staged backup too. Known only with `with_data`.
+    is_chosen_used: bool,
+    /// Whether the unit's directory has overridden the file's explicit choice.
+    overrides_choice: bool,
+}
+
+impl Overridden {
+    /// Examines the directories that the file and the environment name. Fails if one of them holds
+    /// a staged backup, because the operator expects the member to start from that.
+    pub(super) fn find(config_path: &Path, config: &Config) -> Result<Self, Failure> {
+        let chosen = match &config.storage {
+            Storage::Disk(path) => Some(path.clone()),
+            Storage::Memory => None,
+        };
+        let mut found =
+            Self { chosen, with_data: Vec::new(), is_chosen_used: false, overrides_choice: false };
+
+        for path in named_directories(config_path) {
+            let mut known = found.chosen.iter().chain(&found.with_data);
+            if known.any(|other| is_same_directory(other, &path)) {
+                continue;
+            }
+
+            match Contents::of(&path, config) {
+                Contents::Nothing | Contents::Foreign => {}
+                Contents::Data => found.with_data.push(path),
+                Contents::StagedBackup => return Err(found.refuse(&path, "a staged backup")),
+            }
+        }
+
+        // Reading a log takes time, so the chosen one is examined only if that matters.
+        if let Some(chosen) = found.chosen.as_ref().filter(|_| !found.with_data.is_empty()) {
+            let contents = Contents::of(chosen, config);
+            found.is_chosen_used = matches!(contents, Contents::Data | Contents::StagedBackup);
+        }
+        found.overrides_choice = found.is_state_directory() && found.differs_from(config_path);
+        Ok(found)
+    }
+
+    fn is_state_directory(&self) -> bool {
+        self.chosen.is_some() && self.chosen == state_directory()
+    }
+
+    /// Returns whether the file explicitly chooses another storage than the one in use.
+    fn differs_from(&self, config_path: &Path) -> bool {
+        let Ok(settings) = read_settings(config_path, Path::new("")) else { return false };
+        match (settings.data_dir, &self.chosen) {
+            (Some(named), Some(chosen)) => {
+                named.is_absolute() && !is_same_directory(&named, chosen)
+            }
+            _ => settings.storage.is_some(),
+        }
+    }
+
+    /// Fails if the member would start empty, although another directory holds its data.
+    pub(super) fn check_bootstrap(&self) -> Result<(), Failure> {
+        match self.with_data.first() {
+            Some(path) if !self.is_chosen_used => Err(self.refuse(path, "this member's files")),
+            _ => Ok(()),
+        }
+    }
+
+    fn refuse(&self, path: &Path, contents: &str) -> Failure {
+        Failure::usage(format!(
+            "data_dir: {} holds {contents}, but the member would start in {}; move the first \
+             directory to the place of the second, or aside",
+            path.display(),
+            self.chosen_name()
+        ))
+    }
+
+    fn chosen_name(&self) -> String {
+        self.chosen.as_ref().map_or("memory".into(), |chosen| absolute_name(chosen))
+    }
+
+    /// Returns the value of the report's field `data_directories`.
+    pub(super) fn data_directories(&self) -> Vec<String> {
+        if self.with_data.is_empty() {
+            return Vec::new();
+        }
+
+        let others = self.with_data.iter().map(|path| absolute_name(path));
+        std::iter::once(self.chosen_name()).chain(others).collect()
+    }
+
+    /// Returns the warning for the member `node`, if it ignores data or a setting.
+    pub(super) fn warning(&self, node: u64) -> Option<String> {
+        if let [used, others @ ..] = &self.data_directories()[..] {
+            let description = describe_duplicate_data(node, used, others);
+            return Some(format!("data_dir: {description}; {DUPLICATE_DATA_HINT}"));
+        }
+
+        self.overrides_choice.then(|| {
+            format!(
+                "data_dir: the file chooses another storage, but the member uses {}, which \
+                 HOLM_STATE_DIR names and which has files; set data_dir to that directory, or stop \
+                 the member and move the directory to the place that the file names",
+                self.chosen_name()
+            )
+        })
+    }
+}
+
+/// Returns the data directories that the file and the environment name.
+fn named_directories(config_path: &Path) -> impl Iterator<Item = PathBuf> {
     let settings = read_settings(config_path, config_path.parent().unwrap_or(Path::new("")));
     let named = [
         settings.ok().and_then(|settings| settings.data_dir),
         std::env::var_os("HOLM_DATA_DIR").map(PathBuf::from),
         state_directory(),
     ];
+    named.into_iter().flatten()
+}
 
-    for path in named.iter().flatten().filter(|path| Some(*path) != chosen) {
-        let contents = match Contents::of(path, config) {
-            Contents::Nothing => continue,
-            Contents::StagedBackup => "a staged backup",
-            Contents::Data => "this member's files",
-        };
-        if chosen.is_some_and(|chosen| Contents::of(chosen, config) != Contents::Nothing) {
-            return Ok(());
-        }
+/// Returns whether two paths lead to one directory, such as through a link or a bind mount.
+fn is_same_directory(one: &Path, other: &Path) -> bool {
+    #[cfg(unix)]
+    let identity = |path: &Path| {
+        use std::os::unix::fs::MetadataExt;
+        path.metadata().ok().map(|metadata| (metadata.dev(), metadata.ino()))
+    };
+    #[cfg(not(unix))]
+    let identity = |path: &Path| path.canonicalize().ok();
 
-        let chosen = chosen.map_or("memory".into(), |chosen| chosen.display().to_string());
-        return Err(Failure::usage(format!(
-            "data_dir: {} holds {contents}, but the member would start empty in {chosen}; move \
-             the first directory to the place of the second, or aside",
-            path.display()
-        )));
-    }
-    Ok(())
+    one == other || identity(one).is_some_and(|found| Some(found) == identity(other))
+}
+
+/// Names a path for a reader in another working directory.
+fn absolute_name(path: &Path) -> String {
+    std::path::absolute(path).as_deref().unwrap_or(path).display().to_string()
+}
+
+/// Returns whether the member's directory holds files that no restart can make usable.
+pub(super) fn is_foreign(config: &Config) -> bool {
+    matches!(&config.storage, Storage::Disk(path) if Contents::of(path, config) == Contents::Foreign)
 }

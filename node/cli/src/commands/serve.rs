@@ -2,14 +2,15 @@
 
 mod dev;
 
+use super::data_dir::Overridden;
 use super::{Failure, data_dir, print, with_runtime};
 use crate::interrupt;
 use clap::Args;
-use holm_runtime::config::Start;
 use holm_runtime::config::stop::Stop;
-use holm_server::file::{HttpOverrides, Overrides, ServeConfig};
+use holm_runtime::config::{Config, Start};
+use holm_server::file::{HttpOverrides, Overrides};
 use holm_server::log::Log;
-use holm_server::serve::{Bootstrap, ServeError, check, serve};
+use holm_server::serve::{Bootstrap, DataDirectories, ServeError, check, serve};
 use holm_server::signals::Control;
 use holm_server::terminal::format_warnings;
 use holm_server::{file, limits, log};
@@ -85,10 +86,15 @@ pub(super) fn run(args: &ServeArgs) -> Result<ExitCode, Failure> {
         let overrides = data_dir::with_state_directory(path, &args.overrides);
         let (config, http_options) =
             file::load(path, &overrides, &args.http).map_err(Failure::usage)?;
-        check_bootstrap(args, path, &config)?;
+        let member = config.clone().into_config(Start::Join);
+        let overridden = check_overridden(args, path, &member)?;
 
-        print(check(config, start_mode(args)).map_err(to_failure)?.as_bytes())?;
-        print(format_warnings(&http_options.certificate_warnings()).as_bytes())?;
+        let summary = check(config, start_mode(args));
+        print(summary.map_err(|error| to_failure(error, &member))?.as_bytes())?;
+
+        let mut warnings = http_options.certificate_warnings();
+        warnings.extend(overridden.warning(member.node));
+        print(format_warnings(&warnings).as_bytes())?;
         return Ok(ExitCode::SUCCESS);
     }
 
@@ -148,21 +154,29 @@ fn run_member(args: &ServeArgs, log: &Log) -> Result<(), Failure> {
     let load_file = if args.no_auth { file::load_without_auth } else { file::load };
     let load = || load_file(&path, &overrides, &args.http);
     let (config, http_options) = load().map_err(Failure::usage)?;
-    check_bootstrap(args, &path, &config)?;
+    let member = config.clone().into_config(Start::Join);
+    let overridden = check_overridden(args, &path, &member)?;
+    let directories = DataDirectories {
+        paths: overridden.data_directories(),
+        warning: overridden.warning(member.node),
+    };
 
     let reload = || load().map(|(_, http_options)| http_options);
 
     with_runtime(http_options.thread_layout, |runtime| {
-        serve(runtime, config, http_options, &reload, start_mode(args), control).map_err(to_failure)
+        serve(runtime, config, http_options, directories, &reload, start_mode(args), control)
+            .map_err(|error| to_failure(error, &member))
     })
 }
 
-/// Refuses a start that could form an empty cluster although the member has data.
-fn check_bootstrap(args: &ServeArgs, path: &Path, config: &ServeConfig) -> Result<(), Failure> {
-    if !matches!(start_mode(args), Bootstrap::Always | Bootstrap::IfEmpty) {
-        return Ok(());
+/// Refuses a start that would ignore a staged backup, or could form an empty cluster although the
+/// member has data.
+fn check_overridden(args: &ServeArgs, path: &Path, member: &Config) -> Result<Overridden, Failure> {
+    let overridden = Overridden::find(path, member)?;
+    if matches!(start_mode(args), Bootstrap::Always | Bootstrap::IfEmpty) {
+        overridden.check_bootstrap()?;
     }
-    data_dir::check_overridden(path, &config.clone().into_config(Start::Join))
+    Ok(overridden)
 }
 
 /// Turns signals into requests to shut the member down, or to reload its files.
@@ -202,11 +216,14 @@ const fn start_mode(args: &ServeArgs) -> Bootstrap {
 }
 
 /// Maps a serve error to a failure with the matching exit code.
-fn to_failure(error: ServeError) -> Failure {
+fn to_failure(error: ServeError, member: &Config) -> Failure {
     let code = match &error {
         // `Log` is a failure of the write-ahead log or the snapshots, not of the log output.
         ServeError::Log(_) | ServeError::Stopped { stop: Stop::Disk(_), .. } => EXIT_DISK_FAILED,
         ServeError::Stopped { stop: Stop::Removed(_), .. } => EXIT_REMOVED,
+        // A service manager must not retry these.
+        ServeError::Config(_) => return Failure::usage(error),
+        ServeError::Start(_) if data_dir::is_foreign(member) => return Failure::usage(error),
         ServeError::Start(_) | ServeError::Stopped { .. } => return error.into(),
     };
     Failure { code, message: error.to_string() }

@@ -12,8 +12,10 @@ use std::sync::Arc;
 /// What a directory holds for one member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Contents {
-    /// At most an empty log, or the files of another member.
+    /// At most an empty log.
     Nothing,
+    /// Files that this member can't use, such as those of another member or cluster.
+    Foreign,
     /// A backup from which no cluster has formed yet.
     StagedBackup,
     /// The member's part of a cluster, or files that can't be read and may be that.
@@ -35,7 +37,8 @@ impl Contents {
 
         match open_or_create(config, &env).and_then(|storage| is_formed(&storage)) {
             Ok(false) if is_staged => Self::StagedBackup,
-            Ok(false) | Err(OpenError::Storage(_)) => Self::Nothing,
+            Ok(false) => Self::Nothing,
+            Err(OpenError::Storage(_)) => Self::Foreign,
             Ok(true) | Err(_) => Self::Data,
         }
     }

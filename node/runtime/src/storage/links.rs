@@ -4,8 +4,8 @@
 use crate::cluster::member_info::MemberInfo;
 use crate::cluster::topology::{Member, Topology};
 use crate::config::environment::Environment;
-use crate::config::security::Security;
-use crate::config::{Config, Listen};
+use crate::config::security::{Security, WrongKey};
+use crate::config::{Config, Listen, Storage};
 use crate::storage::open::OpenError;
 use holm_raft_core as raft;
 use holm_raft_core::limit::{self, Limit};
@@ -129,12 +129,22 @@ pub(crate) fn configured_peers(
             topology.members.extend(config.topology.member(config.node).cloned());
         }
 
-        let key_error =
-            |key| OpenError::Config(format!("according to the replicated configuration, {key}"));
-        config.security.check(&topology, config.node).map_err(key_error)?;
+        config.security.check(&topology, config.node).map_err(|key| key_conflict(config, key))?;
     }
 
     Ok(peers_in_topology(config, &topology))
+}
+
+/// Describes keys that contradict the stored configuration. Either side may be the wrong one.
+fn key_conflict(config: &Config, key: WrongKey) -> OpenError {
+    let storage = match &config.storage {
+        Storage::Disk(path) => format!("data_dir {}", path.display()),
+        Storage::Memory => "the storage".into(),
+    };
+    OpenError::Config(format!(
+        "{storage} does not match this member's keys; if it is left from an earlier cluster, move \
+         it aside. Otherwise, according to the replicated configuration, {key}"
+    ))
 }
 
 /// Returns the other members according to the topology file alone.
