@@ -22,7 +22,7 @@ mod machine;
 pub mod public;
 
 pub use admission::{admit, admit_alone};
-pub use errors::every_error;
+pub use errors::{every_error, every_problem_code};
 pub use holm_transport::memory_network::{MemoryNetwork, Shape};
 pub use machine::{Medium, VirtualClock};
 

@@ -25,7 +25,7 @@ pub(crate) fn create(settings: &str) -> TestCluster {
     cluster
 }
 
-fn copy_certificates(cluster: &TestCluster) {
+pub(crate) fn copy_certificates(cluster: &TestCluster) {
     for file in fs::read_dir(CERTIFICATES).unwrap().map(Result::unwrap) {
         let name = file.file_name().into_string().unwrap();
         let mode = if name.ends_with(".key") { 0o600 } else { 0o644 };

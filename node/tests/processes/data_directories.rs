@@ -1,0 +1,82 @@
+//! A member whose settings name several data directories, or one that is not its own.
+
+use crate::support::{Run, TestCluster, assert_contains, command};
+use std::fs;
+use std::os::unix::fs::symlink;
+use std::process::Command;
+
+const CHECK: &str = "serve --check --config node1/holm.toml";
+
+/// Returns a stopped member, and the command that checks it as its systemd unit would start it.
+fn member_with_state_directory() -> (TestCluster, Command) {
+    let mut cluster = TestCluster::start(1, "");
+    cluster.holm(1, "backup file").ok();
+    cluster.kill(1);
+
+    let mut check = cluster.holm(1, CHECK);
+    check.env("HOLM_STATE_DIR", cluster.path("state"));
+    (cluster, check)
+}
+
+fn copy_data_to_state(cluster: &TestCluster) {
+    command("cp", "-R node1/data state").current_dir(cluster.directory()).ok();
+}
+
+fn unwrapped(text: &str) -> String {
+    Vec::from_iter(text.split_whitespace()).join(" ")
+}
+
+#[test]
+fn data_in_two_directories_is_named_by_check_and_log() {
+    let (mut cluster, mut check) = member_with_state_directory();
+    copy_data_to_state(&cluster);
+
+    let names_both = |text: &str| {
+        let text = unwrapped(text);
+        assert_contains(&text, "/state, and ignores its data in ");
+        assert_contains(&text, "/node1/data; move the unused directory aside");
+    };
+    names_both(&check.ok());
+
+    cluster.prelude = "export HOLM_STATE_DIR=$PWD/state".into();
+    cluster.restart(1);
+    names_both(&cluster.wait_for_log(1, "WARN data_dir"));
+}
+
+#[test]
+fn two_paths_of_one_directory_cause_no_warning() {
+    let (cluster, mut check) = member_with_state_directory();
+    symlink("node1/data", cluster.path("state")).unwrap();
+    cluster.set(1, "data_dir", cluster.data_of(1));
+
+    let output = check.ok();
+    assert!(!output.contains("warning: data_dir"), "{output}");
+}
+
+#[test]
+fn overridden_absolute_data_dir_causes_warning() {
+    let (cluster, mut check) = member_with_state_directory();
+    copy_data_to_state(&cluster);
+    cluster.set(1, "data_dir", cluster.path("elsewhere"));
+
+    assert_contains(&unwrapped(&check.ok()), "warning: data_dir: the file chooses another storage");
+}
+
+#[test]
+fn overridden_staged_backup_refuses_start() {
+    let (cluster, mut check) = member_with_state_directory();
+    fs::rename(cluster.data_of(1), cluster.path("state")).unwrap();
+    cluster.holm(1, "restore file --stage --config node1/holm.toml").ok();
+
+    check.fails(2, "node1/data holds a staged backup");
+}
+
+#[test]
+fn data_of_earlier_cluster_is_named_and_not_retried() {
+    let (earlier, _) = member_with_state_directory();
+    let cluster = TestCluster::new(1, "");
+
+    let mut serve = cluster.holm(1, "serve --bootstrap-if-empty --config node1/holm.toml");
+    let data = earlier.data_of(1).display().to_string();
+    serve.args(["--data-dir", &data]).fails(2, &format!("data_dir {data} does not match"));
+}
