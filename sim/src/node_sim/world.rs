@@ -3,6 +3,7 @@
 
 pub(crate) mod any_node;
 pub(crate) mod database;
+pub(crate) mod diagnosis;
 pub(crate) mod health;
 pub(crate) mod host;
 pub(crate) mod machines;

@@ -102,6 +102,11 @@ pub(crate) fn is_in_log(node: u64, other: u64) -> bool {
     })
 }
 
+/// Returns the latest configuration in the log of `node`, which is empty if it has none.
+pub(crate) fn in_log(node: u64) -> Configuration {
+    Memberships::with(|memberships| memberships.by_member.get(&node).cloned().unwrap_or_default())
+}
+
 /// Returns the highest index of a configuration that contained this node id, in any log, or 0 if
 /// there is none.
 pub(crate) fn last_index_as_member(node: u64) -> u64 {

@@ -2,6 +2,7 @@
 //! members have recovered.
 
 use super::any_node::{AnyNode, with_node};
+use super::diagnosis::DiagnosisChecker;
 use super::host::Host;
 use super::member::{Member, configured};
 use super::network::Net;
@@ -81,6 +82,7 @@ pub(crate) async fn monitor(plan: Arc<Plan>, net: Net, members: Rc<Vec<Member>>)
 
     let mut previous_configurations = Vec::new();
     let mut histories = Histories::default();
+    let mut diagnoses = DiagnosisChecker::new(&plan);
     loop {
         // A membership change may remove the leader or a relay.
         let in_force = configurations::in_force();
@@ -103,6 +105,7 @@ pub(crate) async fn monitor(plan: Arc<Plan>, net: Net, members: Rc<Vec<Member>>)
         confirmations::sample();
         members.iter().for_each(sample_applied);
         check_split_alarms(&mut histories, &members);
+        diagnoses.sample(&net, &members);
         sleep(plan.sample_interval()).await;
     }
 }
