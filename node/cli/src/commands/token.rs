@@ -58,10 +58,9 @@ pub(super) fn run(action: &TokenAction) -> Result<(), Failure> {
         token.map_err(|error| format!("can't get random bytes from the system: {error}"))?;
 
     let entry = token_entry(&grant.to_file_token(name, token.hash()));
-    let token_text = Zeroizing::new(format!(
-        "# The access token of {name}. Keep it secret.\n{}\n",
-        token.reveal()
-    ));
+
+    // Other programs, such as curl and Prometheus, send the whole file as the token.
+    let token_text = Zeroizing::new(format!("{}\n", token.reveal()));
 
     match out {
         Some(path) => {
@@ -70,7 +69,10 @@ pub(super) fn run(action: &TokenAction) -> Result<(), Failure> {
             write_new(path, token_text.as_bytes())?;
             print(entry.as_bytes())
         }
-        None => print(Zeroizing::new(format!("{}\n{entry}", *token_text)).as_bytes()),
+        None => {
+            let comment = format!("# The access token of {name}. Keep it secret.");
+            print(Zeroizing::new(format!("{comment}\n{}\n{entry}", *token_text)).as_bytes())
+        }
     }
 }
 

@@ -23,6 +23,14 @@ fn start(flags: &str) -> Member {
 }
 
 #[test]
+fn token_file_holds_only_token() {
+    let member = start("--role read");
+    let text = member.read("limited");
+    assert!(text.starts_with("holm-") && text.lines().count() == 1, "{text}");
+    client(&member, "limited", "kv list").ok();
+}
+
+#[test]
 fn prefixes_apply_and_reload() {
     let member = start("--role write --prefix a/ --prefix \"b\\/");
     client(&member, "admin", "kv put other/1 hidden").ok();
