@@ -22,6 +22,7 @@ mod embedded;
 mod hints;
 mod hosts;
 mod init;
+mod install;
 mod islands;
 mod keys;
 mod lock;

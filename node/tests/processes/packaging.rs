@@ -187,7 +187,7 @@ fn installed_member_keeps_data_and_agrees_with_commands() {
     unit.holm(1, &format!("{} --check", unit.serve)).fails(2, "holds a staged backup");
 
     let install = format!("install node1 --root root --user {}", getuid().as_raw());
-    unit.cluster.holm(1, &install).fails(1, "can't rename");
+    unit.cluster.holm(1, &install).fails(1, "move the outdated directory aside");
     fs::remove_dir_all(unit.cluster.path("node1/data")).unwrap();
     unit.cluster.holm(1, &install).ok();
     unit.cluster.holm(1, &install).ok();

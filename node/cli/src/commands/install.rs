@@ -1,29 +1,39 @@
 //! `holm install`: puts a member's files where the systemd unit reads them, and writes the data
 //! directory into them, so that the unit and all commands agree.
+//!
+//! The installed `holm.toml` appears last, so the unit can't start an incomplete installation.
 
-use super::data_dir::{belongs_in, has_files, read_settings};
-use super::{Failure, print};
+mod data;
+mod disk;
+mod files;
+mod source;
+mod user;
+
+use super::{Failure, print, print_error};
 use clap::Args;
-use holm_runtime::config::setup::{
-    CONFIG, create_private_directory, parent_directory, replace_private_file, sync_directory,
-    toml_string,
-};
-use holm_server::file;
-use holm_server::setup::write_new;
-use std::fs;
-use std::io;
+use data::Data;
+use disk::at;
+use files::Files;
+use holm_runtime::config::setup::{CONFIG, create_private_directory, parent_directory};
+use holm_server::file::{self, Overrides};
+use holm_server::serve::{Bootstrap, check};
+use holm_server::terminal::format_warnings;
+use rustix::fs::Mode;
+use source::Source;
+use std::fs::{self, File};
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
-use std::process::Command;
+use user::{Access, User};
 
 pub(super) const EXAMPLES: &str = "\
 Examples:
   holm install node1                 # copies node1 to /etc/holm/node1, with its topology file
   systemctl enable --now holm@node1
-  holm install /etc/holm/node1       # adapts the files that are already there";
+  holm install /etc/holm/node1       # adapts the files that are already there
 
-/// The path of the topology file that `holm init` writes, from a member's directory.
-const SHARED_TOPOLOGY: &str = "../topology.toml";
+Stop the member first, because its data moves to /var/lib/holm/node1. After a failure or an
+interruption, run the command again.";
+
 /// The permissions with which a directory's group and all others can pass through it.
 const SEARCH_BITS: u32 = 0o011;
 
@@ -39,135 +49,139 @@ pub(super) struct InstallArgs {
     root: PathBuf,
 }
 
-/// Runs `holm install`, which can be repeated after an interruption.
+/// The directories of an installation.
+struct Layout {
+    /// The member's directory, without symbolic links. Its name is that of the unit's instance.
+    source: PathBuf,
+    /// `/etc/holm/NAME`.
+    target: PathBuf,
+    /// `/var/lib/holm/NAME`.
+    state: PathBuf,
+}
+
+impl Layout {
+    fn is_in_place(&self) -> bool {
+        disk::is_same(&self.source, &self.target)
+    }
+
+    fn config(&self) -> PathBuf {
+        self.target.join(CONFIG)
+    }
+
+    /// The path of the installed configuration until the installation is complete.
+    fn pending_config(&self) -> PathBuf {
+        disk::pending_path(&self.config())
+    }
+}
+
+/// Runs `holm install`, which can be repeated after a failure or an interruption.
 pub(super) fn run(args: &InstallArgs) -> Result<(), Failure> {
-    let source = args.dir.canonicalize().map_err(at(&args.dir))?;
-    let name = source.file_name().and_then(|name| name.to_str());
+    let directory = args.dir.canonicalize().map_err(at(&args.dir))?;
+    let name = directory.file_name().and_then(|name| name.to_str());
     let name = name.ok_or("the directory needs a name in UTF-8")?;
-    let target = args.root.join("etc/holm").join(name);
-    let state = std::path::absolute(args.root.join("var/lib/holm").join(name))?;
-    let settings = read_settings(&source.join(CONFIG), Path::new(""))?;
-
-    let mut config = file::read(&source.join(CONFIG))?;
-    let uses_state = belongs_in(&state, &source.join(CONFIG));
-    if uses_state {
-        config = with_data_dir(&config, &state);
-    }
-
-    // Check everything before the first change.
-    let mut copies = Vec::new();
-    if !target.canonicalize().is_ok_and(|target| target == source) {
-        copies = read_files(&source, &target)?;
-        if settings.topology.as_deref() == Some(Path::new(SHARED_TOPOLOGY)) {
-            let topology = file::read(&source.join(SHARED_TOPOLOGY))?;
-            copies.push((target.with_file_name("topology.toml"), topology.into_bytes()));
-        }
-        copies.push((target.join(CONFIG), config.clone().into_bytes()));
-        copies.iter().try_for_each(|(path, bytes)| check_unchanged(path, bytes))?;
-    }
-
-    // `holm join` and `holm restore` may have written data already.
-    create_directory(&target).map_err(at(&target))?;
-    create_directory(&state).map_err(at(&state))?;
-    if let Some(data_dir) = settings.data_dir.filter(|_| uses_state) {
-        move_data(&source.join(data_dir), &state)?;
-    }
-
-    for (path, bytes) in copies.iter().filter(|(path, _)| !path.exists()) {
-        write_new(path, bytes)?;
-    }
-    replace_private_file(&target.join(CONFIG), &config)?;
-    change_owner(&args.user, &[target.join(SHARED_TOPOLOGY), target.clone(), state])?;
-
-    let hint = format!("start it: systemctl enable --now holm@{name}");
-    print(format!("the member is installed in {}; {hint}\n", target.display()).as_bytes())
-}
-
-fn at(path: &Path) -> impl Fn(io::Error) -> String {
-    move |error| {
-        let is_denied = error.kind() == io::ErrorKind::PermissionDenied;
-        let hint = if is_denied { "run the command as root" } else { "fix that, and try again" };
-        format!("{}: {error}; {hint}", path.display())
-    }
-}
-
-/// Returns a configuration file's `text`, with `path` in place of its choice of storage.
-fn with_data_dir(text: &str, path: &Path) -> String {
-    let sets_storage = |line: &str| {
-        let key = line.split_once('=').map(|(key, _)| key.trim().trim_matches(['"', '\'']));
-        matches!(key, Some("data_dir" | "storage"))
+    let root = std::path::absolute(&args.root)?;
+    let layout = Layout {
+        source: directory.clone(),
+        target: root.join("etc/holm").join(name),
+        state: root.join("var/lib/holm").join(name),
     };
-    let setting = format!("data_dir = {}", toml_string(&path.to_string_lossy()));
+    let user = User::find(&args.user, &root)?;
 
-    let mut lines: Vec<_> = text.lines().collect();
-    match lines.iter_mut().find(|line| sets_storage(line)) {
-        Some(line) => *line = &setting,
-        None => lines.insert(0, &setting),
-    }
-    lines.join("\n") + "\n"
-}
+    // Everyone may pass through new parent directories. All else is created with a private mode.
+    rustix::process::umask(Mode::WGRP | Mode::WOTH);
+    let etc = parent_directory(&layout.target);
+    create_shared_directory(etc, &user)?;
+    create_shared_directory(parent_directory(&layout.state), &user)?;
 
-/// Returns each file beside the configuration in `source`, with its path in `target`.
-fn read_files(source: &Path, target: &Path) -> Result<Vec<(PathBuf, Vec<u8>)>, String> {
-    let mut files = Vec::new();
-    for entry in source.read_dir().map_err(at(source))? {
-        let name = entry.map_err(at(source))?.file_name();
-        let path = source.join(&name);
-        if path.is_file() && name != CONFIG {
-            files.push((target.join(name), fs::read(&path).map_err(at(&path))?));
-        }
-    }
-    Ok(files)
-}
+    // Two installations would compete for the shared topology file.
+    let lock = File::open(etc).map_err(at(etc))?;
+    lock.lock().map_err(at(etc))?;
 
-/// Refuses to overwrite a file, which may be the only copy of a key.
-fn check_unchanged(path: &Path, bytes: &[u8]) -> Result<(), String> {
-    if fs::read(path).is_ok_and(|existing| existing != bytes) {
-        return Err(format!("{} exists, and differs; move it aside", path.display()));
-    }
-    Ok(())
-}
-
-/// Durably creates a member's private directory, which the member can reach despite the umask.
-fn create_directory(path: &Path) -> io::Result<()> {
-    let shared = parent_directory(path);
-    fs::create_dir_all(shared)?;
-    create_private_directory(path)?;
-
-    let mode = shared.metadata()?.permissions().mode();
-    if mode & SEARCH_BITS == 0 {
-        fs::set_permissions(shared, fs::Permissions::from_mode(mode | SEARCH_BITS))?;
-    }
-
-    sync_directory(shared)?;
-    sync_directory(parent_directory(shared))
-}
-
-/// Renames a data directory. A copy would let the member run twice.
-fn move_data(from: &Path, to: &Path) -> Result<(), String> {
-    if !has_files(from) || from.canonicalize().ok() == to.canonicalize().ok() {
-        return Ok(());
-    }
-
-    if from.join(CONFIG).exists() {
-        return Err(format!("data_dir is the directory of {CONFIG}; give the data its own"));
-    }
-
-    fs::rename(from, to).and_then(|()| sync_directory(parent_directory(to))).map_err(|error| {
-        let hint = "move the files there yourself, or aside if they are outdated";
-        format!("can't rename {} to {}: {error}; {hint}", from.display(), to.display())
-    })
-}
-
-/// Calls `chown`, because a static binary can't look up users in a directory service.
-fn change_owner(user: &str, paths: &[PathBuf]) -> Result<(), Failure> {
-    let paths = paths.iter().filter(|path| path.exists());
-    let status = Command::new("chown").args(["-R", "--", user]).args(paths).status();
-    if !status.map_err(at(Path::new("chown")))?.success() {
-        return Err(format!("can't give the files to `{user}`; create that user first").into());
-    }
+    // Both an earlier run and this one may leave a move of the data unfinished.
+    data::finish_or_undo_move(&layout)?;
+    let result = install(&layout, &user);
+    let cleanup = data::finish_or_undo_move(&layout);
+    let report = result?;
+    cleanup?;
 
     // After a power cut, the member must still own its files.
     rustix::fs::sync();
+
+    let target = layout.target.display();
+    let hint = format!("start it: systemctl enable --now holm@{name}");
+    print(format!("{report}the member is installed in {target}; {hint}\n").as_bytes())
+}
+
+/// Creates a directory that all members share, and lets `user` pass through it.
+fn create_shared_directory(path: &Path, user: &User) -> Result<(), String> {
+    fs::create_dir_all(path).map_err(at(path))?;
+    if !user.can(Access::Search, path)? {
+        let mode = path.metadata().map_err(at(path))?.permissions().mode();
+        fs::set_permissions(path, PermissionsExt::from_mode(mode | SEARCH_BITS))
+            .map_err(at(path))?;
+    }
     Ok(())
+}
+
+/// Installs the member, and returns a line for each change.
+fn install(layout: &Layout, user: &User) -> Result<String, Failure> {
+    let source = Source::read(&layout.source.join(CONFIG))?;
+    let data = Data::plan(&source, layout)?;
+    let files = Files::plan(&source, layout, user)?;
+    let config = data.adapt(&files.config);
+
+    // A name that is taken comes first, because no hint may disturb the member that has the name.
+    if !layout.is_in_place() {
+        files.check_conflicts(&config)?;
+    }
+    let _locks = data.lock()?;
+    data.check_conflicts()?;
+
+    // Copies of rejected files would conflict with the corrected ones.
+    let prepare = || {
+        create_private_directory(&layout.target).map_err(at(&layout.target))?;
+        files.copy()?;
+        disk::write_pending(&layout.config(), config.as_bytes())?;
+        check_member(layout, data.origin())?;
+        files.give_to(user)?;
+        data.create_directory(user)
+    };
+    prepare().inspect_err(|_| files.discard())?;
+
+    if data.origin().is_some() {
+        data.copy()?;
+    }
+    let summary = check_member(layout, None)?;
+
+    // The source must not start a second, empty member with the same keys.
+    let mut report = files.report + &data.report();
+    if !layout.is_in_place() {
+        report += &data.redirect_source()?;
+    }
+
+    user.take_tree(&layout.state)?;
+    disk::commit(&layout.config())?;
+    if let Some(warning) = data.warning() {
+        print_error(&warning);
+    }
+    Ok(report + &summary)
+}
+
+/// Runs the checks of `holm serve --check` on the pending configuration, with its data in
+/// `data_dir` if that is given. Ignores the caller's variables, which the unit lacks. Returns the
+/// summary.
+fn check_member(layout: &Layout, data_dir: Option<&Path>) -> Result<String, Failure> {
+    let pending = layout.pending_config();
+    let explain = |error: String| {
+        let original = layout.source.join(CONFIG);
+        let error = error.replace(&*pending.to_string_lossy(), &original.to_string_lossy());
+        format!("the installed member could not start: {error}")
+    };
+
+    let overrides = Overrides { data_dir: data_dir.map(PathBuf::from), ..Overrides::default() };
+    let loaded = file::load(&pending, &overrides, &<_>::default());
+    let (config, http) = loaded.map_err(|error| Failure::usage(explain(error.to_string())))?;
+
+    let summary = check(config, Bootstrap::IfEmpty).map_err(|error| explain(error.to_string()))?;
+    Ok(summary + &format_warnings(&http.certificate_warnings()))
 }
