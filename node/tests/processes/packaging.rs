@@ -240,12 +240,37 @@ fn grown_cluster_is_restored_only_with_current_topology() {
         shell.args(["-c", &script, PROGRAM]).current_dir(cluster.directory());
         shell
     };
-    stage("--data-dir all").fails(1, "lacks members of the backup: 2");
+    let refusal = stage("--data-dir all").fails(1, "lacks members of the backup: 2");
+    assert_contains(&refusal.stderr, "if the file is older than the backup, run `holm topology");
     stage("--data-dir fewer --allow-fewer-members").ok();
 
-    cluster.holm(1, "topology --backup saved --update topology.toml").ok();
+    let changes = cluster.holm(1, "topology --backup saved --update topology.toml").ok();
+    assert_eq!(changes, "topology.toml: added member 2\ntopology.toml is up to date");
     assert_eq!(cluster.read("topology.toml").trim(), current.trim());
     stage("--data-dir all").ok();
+}
+
+#[test]
+fn rewritten_topology_prints_each_change() {
+    let cluster = TestCluster::start(1, "");
+    let current = cluster.read("topology.toml");
+    let other_key = holm_transport::KeyPair::random().public();
+    let island = values(&current, "island = ").next().unwrap();
+    let entry =
+        format!("[[members]]\nid = 7\nisland = {island}\naddress = 'b'\nkey = '{other_key}'");
+    let outdated = format!("{current}weight = 3\n{entry}\n");
+    let expected = |path| {
+        format!("{path}: removed member 7\n{path}: changed `weight` of member 1 from 3 to 1\n")
+    };
+
+    write_file(&cluster.path("copy"), &outdated, 0o600);
+    assert_contains(&cluster.holm(1, "topology --update copy").ok(), &expected("copy"));
+
+    // Without a change, the file keeps its comments.
+    let commented = format!("# a comment\n{current}");
+    write_file(&cluster.path("copy"), &commented, 0o600);
+    assert_eq!(cluster.holm(1, "topology --update copy").ok(), "copy is up to date");
+    assert_eq!(cluster.read("copy"), commented);
 }
 
 #[cfg(target_os = "linux")]

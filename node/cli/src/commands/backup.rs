@@ -330,7 +330,9 @@ fn check_topology(
     backup: &BackupHeader,
     config: &Config,
 ) -> Result<(), Failure> {
-    const HINT: &str = "run `holm topology --backup FILE --update TOPOLOGY` on each machine";
+    // The command would undo the changes in a file that is newer than the backup.
+    const HINT: &str = "if the file is older than the backup, run `holm topology --backup FILE \
+                        --update TOPOLOGY` on each machine";
 
     // A repeated command changes nothing once the cluster has formed.
     if let Storage::Disk(path) = &config.storage
@@ -348,14 +350,15 @@ fn check_topology(
     if unlisted.is_empty() {
         if is_own && topology.members.iter().any(|entry| !members.contains(entry)) {
             let problem = "the topology file differs from the backup's members";
-            print_error(&format!("warning: {problem}; if the file is outdated, {HINT}"));
+            print_error(&format!("warning: {problem}; {HINT}"));
         }
         return Ok(());
     }
 
     let problem = format!("the topology file lacks members of the backup: {}", NodeIds(unlisted));
     if is_own && !args.allow_fewer_members {
-        return Err(format!("{problem}; {HINT}, or pass --allow-fewer-members").into());
+        let hint = "if they have been removed since, pass --allow-fewer-members";
+        return Err(format!("{problem}; {hint}; {HINT}").into());
     }
     print_error(&format!("warning: {problem}. The new cluster forms without them"));
     Ok(())

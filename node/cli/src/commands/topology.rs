@@ -25,7 +25,7 @@ pub(super) struct TopologyArgs {
     /// Take the members from this backup, or - for standard input, instead of the cluster
     #[arg(long, value_name = "FILE")]
     backup: Option<PathBuf>,
-    /// Rewrite this topology file; it keeps its links, but not its comments
+    /// Rewrite this topology file, and print the changes; it keeps its links, but not its comments
     #[arg(long, value_name = "FILE")]
     update: Option<PathBuf>,
     #[command(flatten)]
@@ -84,9 +84,80 @@ fn update(path: &Path, members: Vec<Member>) -> Result<(), Failure> {
 
     let topology = Topology::from_parts(members, old.links);
     topology.check().map_err(|error| error.in_file(path))?;
-    replace(path, &topology_text(&topology))
-        .map_err(|error| format!("{name} can't be written: {error}; fix that, and try again"))?;
-    print(format!("{name} is up to date\n").as_bytes())
+
+    // A rewrite loses the comments, so it needs a reason.
+    let changes = describe_changes(path, &topology);
+    if !changes.is_empty() {
+        replace(path, &topology_text(&topology)).map_err(|error| {
+            format!("{name} can't be written: {error}; fix that, and try again")
+        })?;
+    }
+    print(format!("{changes}{name} is up to date\n").as_bytes())
+}
+
+/// Returns a line for each change that writing `new` would make to the topology file at `path`.
+/// A new file has no changes.
+pub(super) fn describe_changes(path: &Path, new: &Topology) -> String {
+    let changes = match file::read(path).and_then(|text| Topology::parse(&text)) {
+        Ok(old) => list_changes(&describe_entries(&old), &describe_entries(new)),
+        Err(_) if path.exists() => vec!["replaced the file, which was no valid topology".into()],
+        Err(_) => Vec::new(),
+    };
+    changes.iter().map(|change| format!("{}: {change}\n", path.display())).collect()
+}
+
+/// A member, an island or a link, in words.
+struct Entry {
+    name: String,
+    /// The keys and their values. Entries of one kind have the same keys.
+    fields: Vec<(&'static str, String)>,
+}
+
+fn describe_entries(topology: &Topology) -> Vec<Entry> {
+    let mut entries = Vec::new();
+    for member in &topology.members {
+        let Member { id, island, address, key, relay, weight } = member;
+        let weight = if member.is_witness() { "witness".into() } else { weight.to_string() };
+        let fields = vec![
+            ("address", address.clone().unwrap_or("none".into())),
+            ("key", key.map_or("none".into(), |key| key.to_string())),
+            ("island", island.clone()),
+            ("relay", relay.to_string()),
+            ("weight", weight),
+        ];
+        entries.push(Entry { name: format!("member {id}"), fields });
+    }
+
+    for island in &topology.islands {
+        entries.push(Entry { name: format!("island {}", island.name), fields: Vec::new() });
+    }
+    for Link { from, to, dial } in &topology.links {
+        let fields = vec![("dial", dial.to_string())];
+        entries.push(Entry { name: format!("the link from {from} to {to}"), fields });
+    }
+    entries
+}
+
+fn list_changes(old: &[Entry], new: &[Entry]) -> Vec<String> {
+    let mut changes = Vec::new();
+    for Entry { name, .. } in old {
+        if !new.iter().any(|entry| entry.name == *name) {
+            changes.push(format!("removed {name}"));
+        }
+    }
+
+    for Entry { name, fields } in new {
+        let Some(previous) = old.iter().find(|entry| entry.name == *name) else {
+            changes.push(format!("added {name}"));
+            continue;
+        };
+        for ((key, before), (_, after)) in previous.fields.iter().zip(fields) {
+            if before != after {
+                changes.push(format!("changed `{key}` of {name} from {before} to {after}"));
+            }
+        }
+    }
+    changes
 }
 
 /// Atomically replaces a file. It keeps its owner and mode, so that the member can still read it.
