@@ -252,7 +252,7 @@ fn grown_cluster_is_restored_only_with_current_topology() {
 
 #[test]
 fn rewritten_topology_prints_each_change() {
-    let cluster = TestCluster::start(1, "");
+    let mut cluster = TestCluster::start(1, "");
     let current = cluster.read("topology.toml");
     let other_key = holm_transport::KeyPair::random().public();
     let island = values(&current, "island = ").next().unwrap();
@@ -271,6 +271,13 @@ fn rewritten_topology_prints_each_change() {
     write_file(&cluster.path("copy"), &commented, 0o600);
     assert_eq!(cluster.holm(1, "topology --update copy").ok(), "copy is up to date");
     assert_eq!(cluster.read("copy"), commented);
+
+    let ticket = cluster.holm(1, "members invite --learner").ok();
+    let flags = cluster.register(2);
+    fs::create_dir_all(cluster.path("node2")).unwrap();
+    write_file(&cluster.path("node2/topology.toml"), &outdated, 0o600);
+    let join = format!("join --ticket {ticket} --member {} {flags}", cluster.peer_address(1));
+    assert_contains(&cluster.holm(1, &join).ok(), &expected("node2/topology.toml"));
 }
 
 #[cfg(target_os = "linux")]

@@ -155,7 +155,7 @@ pub(super) async fn run(args: &JoinArgs) -> Result<(), Failure> {
 
     // `holm.toml` is written last, because its presence means that the member has joined. The write
     // is atomic, because a truncated file could be valid and lack the tokens.
-    replace_private_file(&args.dir.join("topology.toml"), &topology_text(&config.topology))?;
+    write_topology(&args.dir.join("topology.toml"), &config.topology)?;
     write_new(&config_path, text.as_bytes())?;
 
     let cluster = &args.ticket.cluster;
@@ -164,6 +164,13 @@ pub(super) async fn run(args: &JoinArgs) -> Result<(), Failure> {
     let warnings = access.warnings.into_iter().chain(address_warning(args)).collect::<Vec<_>>();
     let report = access.report + &format_warnings(&warnings);
     print((message + &describe_data_dir(&config) + TOPOLOGY_REMINDER + &report).as_bytes())
+}
+
+/// Writes the member's topology file, and prints how it differs from one that was there.
+fn write_topology(path: &Path, topology: &Topology) -> Result<(), Failure> {
+    let changes = super::topology::describe_changes(path, topology);
+    replace_private_file(path, &topology_text(topology))?;
+    print(changes.as_bytes())
 }
 
 /// Warns of an address such as `0.0.0.0`. The member still works, because it dials the others.
