@@ -4,6 +4,8 @@
 
 names=([1]=north [2]=south [3]=west)
 subnet=192.0.2
+# The machine that has a second disk for /var.
+separate_var=3
 pids=()
 
 # Downloads the system into the directory $1, with the further packages $2.
@@ -31,7 +33,7 @@ create-network() {
     ssh-keygen -q -t ed25519 -N '' -f key
 }
 
-# Gives machine $1 a new disk. Like Debian's installer, it maps the machine's name to loopback.
+# Gives machine $1 new disks. Like Debian's installer, it maps the machine's name to loopback.
 create-disk() {
     echo "${names[$1]}" >system/etc/hostname
     sed "s/^$subnet.$1 /127.0.1.1 /" hosts >system/etc/hosts
@@ -41,20 +43,29 @@ create-disk() {
     chroot system systemctl --quiet enable systemd-networkd
     install -D key.pub system/root/.ssh/authorized_keys
 
-    rm -f "disk$1"
+    rm -f "disk$1" "var$1"
+    : >system/etc/fstab
+    if [ "$1" = $separate_var ]; then
+        echo 'LABEL=var /var ext4 defaults 0 0' >system/etc/fstab
+        mke2fs -q -t ext4 -L var -d system/var/ "var$1" 2G
+    fi
     mke2fs -q -t ext4 -d system/ "disk$1" 3G
 }
 
 # NVMe and ext4 are built into the kernel, so it needs no initial file system.
 boot() {
-    local n
+    local n var_disk
     for n; do
+        # A second NVMe disk could take the name of the first.
+        var_disk=()
+        [ "$n" != $separate_var ] || var_disk=(-drive "file=var$n,format=raw,if=virtio")
+
         qemu-system-x86_64 -machine accel=kvm:tcg -m 512 -nodefaults -display none \
             -serial "file:console$n" -kernel system/boot/vmlinuz-* \
             -append 'root=/dev/nvme0n1 rw console=ttyS0 quiet mitigations=off cryptomgr.notests' \
             -drive "file=disk$n,format=raw,if=none,id=disk" -device nvme,drive=disk,serial=1 \
             -nic "tap,ifname=tap$n,script=no,downscript=no,model=virtio,mac=52:54:00:00:00:0$n" \
-            2>"qemu$n" &
+            "${var_disk[@]}" 2>"qemu$n" &
         pids[n]=$!
     done
     for n; do
