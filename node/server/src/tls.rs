@@ -4,6 +4,8 @@
 
 pub mod expiry;
 mod start_dates;
+#[cfg(test)]
+mod tests;
 mod x509;
 
 use crate::file::{secrets, text};
@@ -77,6 +79,12 @@ pub(crate) fn server_config(
     let config = builder.with_single_cert(chain, private_key);
     let mut config = config.map_err(|error| invalid_file(labels.cert, cert, &error))?;
     config.alpn_protocols = vec![b"http/1.1".to_vec()];
+
+    // A resumed session skips the verification and yields new tickets, so a client could outlast
+    // its certificate indefinitely.
+    if client_ca.is_some() {
+        config.send_tls13_tickets = 0;
+    }
     Ok(WithCertificates { config, certificates })
 }
 
