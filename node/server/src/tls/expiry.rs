@@ -46,28 +46,31 @@ pub(crate) async fn monitor(
 mod tests {
     use super::*;
     use holm_runtime::cluster::diagnosis::Severity;
+    use holm_runtime::config::time::PLAUSIBLE_FROM;
     use std::time::UNIX_EPOCH;
 
     const DAY_S: u64 = 86_400;
+    /// The start of the year 2100.
+    const START_S: u64 = 4_102_444_800;
 
     #[test]
     fn warning_follows_the_validity_period() {
-        let to_time = |seconds| UNIX_EPOCH + Duration::from_secs(seconds);
+        let to_time = |seconds| UNIX_EPOCH + Duration::from_secs(START_S + seconds);
         let mut certificate = CertificateStatus::default();
         certificate.setting = "tls_cert".into();
         certificate.position = 2;
         certificate.subject = "a\nb".into();
-        certificate.not_before_s = DAY_S;
-        certificate.not_after_s = 40 * DAY_S;
+        certificate.not_before_s = START_S + DAY_S;
+        certificate.not_after_s = START_S + 40 * DAY_S;
 
         assert_eq!(check_certificate(&certificate, to_time(10 * DAY_S)), None);
         for (now_s, state, locks_out_clients) in [
-            (DAY_S - 1, "is not valid before Fri, 02 Jan", false),
-            (10 * DAY_S + 1, "expires on Tue, 10 Feb", false),
-            (40 * DAY_S + 1, "expired on Tue, 10 Feb", true),
+            (DAY_S - 1, "is not valid before Sat, 02 Jan", false),
+            (10 * DAY_S + 1, "expires on Wed, 10 Feb", false),
+            (40 * DAY_S + 1, "expired on Wed, 10 Feb", true),
         ] {
             let warning = check_certificate(&certificate, to_time(now_s)).unwrap();
-            let expected = format!("certificate 2 in tls_cert (a\\nb) {state} 1970 00:00:00 GMT");
+            let expected = format!("certificate 2 in tls_cert (a\\nb) {state} 2100 00:00:00 GMT");
             assert!(
                 warnings(std::slice::from_ref(&certificate), to_time(now_s))[0]
                     .starts_with(&expected)
@@ -80,5 +83,12 @@ mod tests {
         assert!(
             check_certificate(&certificate, UNIX_EPOCH).unwrap().description.contains("Dec 9999")
         );
+    }
+
+    #[test]
+    fn old_expiry_is_reported_in_1970() {
+        let mut certificate = CertificateStatus::default();
+        certificate.not_after_s = PLAUSIBLE_FROM.as_secs() - 1;
+        assert!(warnings(&[certificate], UNIX_EPOCH)[0].contains("expired on"));
     }
 }

@@ -2,6 +2,7 @@
 
 use super::{Problem, ProblemCode, Severity, Survey};
 use crate::cluster::certificate::CertificateStatus;
+use crate::config::time::PLAUSIBLE_FROM;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 /// The time before the expiry from which a certificate causes a warning.
@@ -35,8 +36,11 @@ pub fn check_certificate(certificate: &CertificateStatus, now: SystemTime) -> Op
     let not_after = to_time(certificate.not_after_s);
     let CertificateStatus { setting, position, subject, .. } = certificate;
 
+    // As in a handshake, a clock that is evidently behind revives no certificate.
+    let has_expired = now.max(UNIX_EPOCH + PLAUSIBLE_FROM) > not_after;
+
     let mut hint = renewal_hint(setting);
-    let state = if now > not_after {
+    let state = if has_expired {
         format!("expired on {}", format_date(certificate.not_after_s))
     } else if now < not_before {
         hint = "check the clocks of this machine and the certificate's issuer";
@@ -50,7 +54,7 @@ pub fn check_certificate(certificate: &CertificateStatus, now: SystemTime) -> Op
     let name = if subject.is_empty() { String::new() } else { format!(" ({subject})") };
     let description = format!("certificate {position} in {setting}{name} {state}");
     // Holm's own clients ignore the start date.
-    let locks_out_clients = now > not_after && setting == CERT_SETTING;
+    let locks_out_clients = has_expired && setting == CERT_SETTING;
     let severity = if locks_out_clients { Severity::Persistent } else { Severity::Warning };
     Some(severity.problem(ProblemCode::Certificate, description, hint))
 }
