@@ -13,7 +13,6 @@ use std::collections::BTreeSet;
 use std::fmt;
 use std::future::Future;
 use std::io;
-#[cfg(not(madsim))]
 use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -153,10 +152,12 @@ impl Tcp {
 
     /// Disables Nagle's algorithm, limits the send buffer, and splits the socket into its two
     /// halves.
-    fn stream(stream: TcpStream, from: String) -> io::Result<Stream> {
+    fn stream(stream: TcpStream, remote: SocketAddr) -> io::Result<Stream> {
         stream.set_nodelay(true)?;
         limit_unsent_bytes(&stream)?;
 
+        // A listener on all interfaces sees IPv4 peers as `::ffff:a.b.c.d`.
+        let from = remote.ip().to_canonical().to_string();
         let (reader, writer) = tokio::io::split(stream);
         Ok(Stream { reader: Box::new(reader), writer: Box::new(writer), from })
     }
@@ -219,8 +220,8 @@ impl Network for Tcp {
         let address = address.to_owned();
         Box::pin(async move {
             let stream = connect(&address, failures).await?;
-            let from = stream.peer_addr()?.ip().to_canonical().to_string();
-            Self::stream(stream, from)
+            let remote = stream.peer_addr()?;
+            Self::stream(stream, remote)
         })
     }
 
@@ -243,7 +244,7 @@ impl Accept for TcpListener {
     fn accept(&mut self) -> BoxFuture<'_, Stream> {
         Box::pin(async move {
             let (stream, address) = TcpListener::accept(self).await?;
-            Tcp::stream(stream, address.ip().to_string())
+            Tcp::stream(stream, address)
         })
     }
 }
@@ -257,6 +258,14 @@ impl fmt::Debug for Stream {
 #[cfg(all(test, not(madsim)))]
 mod tests {
     use super::*;
+
+    #[tokio::test]
+    async fn ipv4_peer_of_wildcard_listener_has_ipv4_address() {
+        let mut listener = bind("*:0").await.unwrap();
+        let port = listener.local_addr().unwrap().port();
+        let _dialled = Tcp.dial(&format!("127.0.0.1:{port}")).await.unwrap();
+        assert_eq!(Accept::accept(&mut listener).await.unwrap().from, "127.0.0.1");
+    }
 
     #[tokio::test]
     async fn listen_distinguishes_unresolved_and_invalid() {
