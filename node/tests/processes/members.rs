@@ -1,6 +1,7 @@
 //! `holm join` and `holm members` add, remove and replace real processes while clients write. Each
 //! acknowledged write applies once, few attempts fail, and a removed member exits with code 4.
 
+use crate::security::tls::CERTIFICATES;
 use crate::support::{Clients, Run, TestCluster, assert_contains, free_address};
 use holm::members::{Member, MemberRole, StorageKind};
 use std::fs;
@@ -95,4 +96,19 @@ fn replaced_or_removed_member_exits_with_code_4() {
     cluster.restart(3);
     assert_eq!(cluster.wait_for_exit(3), Some(4));
     assert_contains(&cluster.log(3), "member 3 was removed from the cluster: it is not among");
+}
+
+#[test]
+fn wrong_port_names_the_other_port() {
+    let cluster = TestCluster::start(1, "");
+    let ca = format!("{CERTIFICATES}/authority.pem");
+    for scheme in ["http", "https"] {
+        let get = format!("kv get a --endpoint {scheme}://{}", cluster.peer_address(1));
+        cluster.holm(1, &get).args(["--ca", &ca]).fails(1, "specify the HTTP port");
+    }
+
+    let ticket = cluster.holm(1, "members invite").ok();
+    let flags = "--secret-file node1/secrets --dir new --timeout 1ms";
+    let join = format!("join --ticket {ticket} --member {} {flags}", cluster.endpoint(1));
+    cluster.holm(1, &join).fails(1, "its peer port");
 }

@@ -101,7 +101,8 @@ pub enum JoinError {
     /// No member admitted the new member before the timeout.
     #[error(
         "this member was not admitted within {waited:?}: {why}; check that a member is \
-         running at one of the addresses, and join again with the same ticket"
+         running at one of the addresses, with its peer port (7600 by default) and not its HTTP \
+         port, and join again with the same ticket"
     )]
     Unanswered {
         /// The timeout.

@@ -29,8 +29,16 @@ const HINTS: [(&str, &str); 9] = [
         "the server refused the handshake: if it has tls_client_ca, specify an unexpired client \
          certificate from that CA with --cert and --cert-key",
     ),
-    ("InvalidContentType", "the server does not use TLS: check the port, or use http://"),
-    ("invalid HTTP version", "if the server uses TLS, use https:// and specify its CA with --ca"),
+    (
+        "InvalidContentType",
+        "the server does not use TLS: specify the HTTP port (7680 by default) and not the peer \
+         port, or use http://",
+    ),
+    (
+        "invalid HTTP version",
+        "specify the HTTP port (7680 by default) and not the peer port, or, if the server uses \
+         TLS, use https:// and specify its CA with --ca",
+    ),
 ];
 const CA_AS_SERVER: &str = "the server presents a CA certificate as its own";
 
