@@ -187,7 +187,8 @@ fn reported_problems_are_shown(browser: &mut Browser, proxy: &Proxy, member: &Me
     proxy.respond("/v1/cluster", &cluster);
 
     browser.wait_for_text("#troubles", "Member 1 has diverged. Replace it.");
-    browser.wait_for_text("#verdict", "Degraded");
+    assert_eq!(browser.text("#verdict"), "Degraded", "the start of the problem is unknown");
+    assert!(browser.text("#members td:nth-child(8)").starts_with("127."), "the peer address");
     assert_eq!(browser.text("#members td:nth-child(4)"), "?", "the lag is unknown");
     browser.wait_for_text("#troubles", "Warning: the store is 80 % full");
     browser.wait_for_text("#store.warn", "7.6 MiB of 9.5 MiB (80 %)");

@@ -24,9 +24,6 @@ import { applyRole, isOnWitness, state } from "./state.js";
  * @property {number} open_requests
  */
 
-/** The time at which the current problems were first seen. */
-let problemsSince = /** @type {Date | null} */ (null);
-
 /** Shows the state that the member has just reported. */
 export function showCluster() {
   const members = collectMembers(state.memberId, state.views, state.members);
@@ -45,13 +42,13 @@ export function showCluster() {
   showFaultTolerance();
   showStore();
 
-  problemsSince = state.verdict === "healthy" ? null : (problemsSince ?? new Date());
+  const isHealthy = state.verdict === "healthy";
   const up = members.filter((member) => !member.isDown).length;
   const severity = state.verdict === "unavailable" ? "Unavailable, with problems" : "Degraded";
-  const verdict = problemsSince
-    ? `${severity} since ${problemsSince.toLocaleTimeString()}`
-    : `Healthy: member ${own.leader} is the leader, and ${up} of ${members.length} members respond`;
-  byId("verdict").className = problemsSince ? "ill" : "well";
+  const verdict = isHealthy
+    ? `Healthy: member ${own.leader} is the leader, and ${up} of ${members.length} members respond`
+    : severity;
+  byId("verdict").className = isHealthy ? "well" : "ill";
   show(verdict, state.problems.map(describeProblem), members, links);
 }
 
@@ -193,6 +190,7 @@ function show(verdict, problems, members, links) {
 function memberRow({
   node,
   island,
+  address,
   status,
   isDown,
   isUnknown,
@@ -238,6 +236,7 @@ function memberRow({
     cell(disk.text, disk.level),
     cell(status ? formatBytes(status.log_bytes) : ""),
     cell(node === state.memberId ? "(this member)" : roundTrip),
+    cell(escape(address ?? "")),
     cell(escape(version?.build ?? "")),
     cell(version?.supported_state_version ?? "", version?.holds_back ? "warn" : ""),
     element("td", {}, element("span", { className: "buttons" }, ...actions)),
