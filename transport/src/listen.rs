@@ -1,23 +1,69 @@
 //! Listening addresses, for peers and for HTTP.
 //!
-//! The name under which others reach a machine is no address to listen on. Debian and Ubuntu
-//! resolve a machine's own name to 127.0.1.1, and behind NAT it resolves to the gateway.
+//! A member listens on its own host name, so that members with different names can share a machine
+//! and a port. That name may be no address to listen on: Debian and Ubuntu resolve it to 127.0.1.1,
+//! and behind NAT it resolves to the gateway. The member then listens on all interfaces.
 
 #[cfg(not(madsim))]
 use socket2::{Domain, Socket, Type};
 use std::io;
-use std::net::{Ipv4Addr, SocketAddr, ToSocketAddrs};
+use std::net::{Ipv4Addr, SocketAddr, ToSocketAddrs, UdpSocket};
 use tokio::net::TcpListener;
 
 /// The host that stands for all IPv4 and IPv6 interfaces.
 const ALL_INTERFACES: &str = "*";
+/// The address that Debian and Ubuntu give to a machine's own name.
+const DEBIAN_LOOPBACK: Ipv4Addr = Ipv4Addr::new(127, 0, 1, 1);
 
-/// Returns the address on which a member listens if others dial it at `advertised`.
+/// Returns the address to bind in place of `address`, whose host is the member's own name. The
+/// result may stand for all interfaces, so the listener must authenticate its connections.
+///
+/// # Errors
+/// A name that does not resolve is reported as `NotFound`.
+pub async fn for_own_name(address: &str) -> io::Result<String> {
+    if is_usable(&resolve(address).await?) {
+        return Ok(address.to_owned());
+    }
+
+    tracing::info!("{address} names no network interface of this machine; listening on all");
+    Ok(address_for(address))
+}
+
+/// Returns whether others can reach a listener on a name with these `addresses`.
+fn is_usable(addresses: &[SocketAddr]) -> bool {
+    let is_local = |address: &SocketAddr| {
+        let mut any_port = *address;
+        any_port.set_port(0);
+        UdpSocket::bind(any_port).is_ok()
+    };
+    !addresses.iter().any(is_debian_loopback) && addresses.iter().any(is_local)
+}
+
+fn is_debian_loopback(address: &SocketAddr) -> bool {
+    address.ip() == DEBIAN_LOOPBACK
+}
+
+/// Returns whether `address` has a name that Debian has mapped to loopback. Blocks while it
+/// resolves the name.
 #[must_use]
-pub fn address_for(advertised: &str) -> String {
-    match advertised.rsplit_once(':') {
-        Some((_, port)) if has_host_name(advertised) => format!("{ALL_INTERFACES}:{port}"),
-        _ => advertised.to_owned(),
+pub fn is_debian_name(address: &str) -> bool {
+    has_host_name(address)
+        && address.to_socket_addrs().is_ok_and(|mut all| all.any(|one| is_debian_loopback(&one)))
+}
+
+/// Returns whether `address` has the host name under which the member is `advertised`.
+#[must_use]
+pub fn is_own_name(address: &str, advertised: Option<&str>) -> bool {
+    let host = |address: &str| address.rsplit_once(':').map(|(host, _)| host.to_lowercase());
+    has_host_name(address) && advertised.and_then(host) == host(address)
+}
+
+/// Replaces a host name in `address` with all interfaces.
+#[must_use]
+pub fn address_for(address: &str) -> String {
+    match address.rsplit_once(':') {
+        Some((_, port)) if has_host_name(address) => format!("{ALL_INTERFACES}:{port}"),
+        _ => address.to_owned(),
     }
 }
 
@@ -67,18 +113,22 @@ pub async fn bind(address: &str) -> io::Result<TcpListener> {
         return bind_all_interfaces(port).await;
     }
 
-    let addresses = tokio::net::lookup_host(address).await.map_err(|error| match error.kind() {
-        // The address is malformed, so retrying would not help.
-        io::ErrorKind::InvalidInput => error,
-        _ => io::Error::new(io::ErrorKind::NotFound, error),
-    });
-    let addresses: Vec<_> = addresses?.collect();
+    let addresses = resolve(address).await?;
     let listener = TcpListener::bind(&addresses[..]).await?;
 
     if let Some(warning) = loopback_warning(address, listener.local_addr()?) {
         tracing::warn!("{warning}");
     }
     Ok(listener)
+}
+
+async fn resolve(address: &str) -> io::Result<Vec<SocketAddr>> {
+    let addresses = tokio::net::lookup_host(address).await.map_err(|error| match error.kind() {
+        // The address is malformed, so retrying would not help.
+        io::ErrorKind::InvalidInput => error,
+        _ => io::Error::new(io::ErrorKind::NotFound, error),
+    });
+    Ok(addresses?.collect())
 }
 
 async fn bind_all_interfaces(port: u16) -> io::Result<TcpListener> {
@@ -117,6 +167,22 @@ mod tests {
             assert_eq!(address_for(kept), kept);
             assert_eq!(loopback_warning(kept, loopback), None);
         }
+    }
+
+    #[test]
+    fn name_is_usable_if_local_and_not_mapped_by_debian() {
+        let [local, debian, gateway] =
+            ["127.0.0.1:1", "127.0.1.1:1", "203.0.113.213:1"].map(|text| text.parse().unwrap());
+        assert!(is_usable(&[local]) && is_usable(&[gateway, local]));
+        assert!(!is_usable(&[debian]) && !is_usable(&[gateway]));
+    }
+
+    #[test]
+    fn own_name_is_the_advertised_host_name() {
+        assert!(is_own_name("North:7680", Some("north:7600")));
+        assert!(!is_own_name("north-vpn:7600", Some("north:7600")));
+        assert!(!is_own_name("north:7600", None));
+        assert!(!is_own_name("127.0.1.1:7600", Some("127.0.1.1:7600")));
     }
 
     #[tokio::test]

@@ -24,6 +24,7 @@ use holm_runtime::config::settings::{Settings, with_default_port};
 use holm_runtime::config::setup::HTTP_PORT;
 use holm_runtime::handle::{Handle, NodeInternals};
 use holm_runtime::{Node, StateMachine, Stop};
+use holm_transport::listen;
 use rustls::ServerConfig;
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
@@ -254,9 +255,20 @@ impl Admin {
     }
 
     pub(crate) async fn bind(&self) -> io::Result<TcpListener> {
-        let listener = holm_transport::listen::bind(&self.http).await;
+        let listener = self.listen().await;
         listener
             .map_err(|error| io::Error::new(error.kind(), bind_error("http", &self.http, &error)))
+    }
+
+    async fn listen(&self) -> io::Result<TcpListener> {
+        // With a host name, only `auth = "off"` permits an API without authentication.
+        if self.is_auth_off || !listen::is_own_name(&self.http, self.peer_address.as_deref()) {
+            return listen::bind(&self.http).await;
+        }
+
+        // Probes need the API at once, so it can't wait until the name resolves.
+        let address = listen::for_own_name(&self.http).await;
+        listen::bind(&address.unwrap_or_else(|_| listen::address_for(&self.http))).await
     }
 
     /// Logs the listener's address, and advertises the web page to the other members.

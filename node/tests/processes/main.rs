@@ -25,6 +25,8 @@ mod init;
 mod install;
 mod islands;
 mod keys;
+#[cfg(target_os = "linux")]
+mod listeners;
 mod lock;
 mod members;
 mod memory;

@@ -213,20 +213,29 @@ async fn bind_listener(
         Some(Listen::Address(address)) => address,
     };
 
-    // The generated files have `*` in place of a host name, which a custom network can't bind.
-    let advertised = config.topology.member(config.node).and_then(|member| member.address.clone());
-    let needs_name = |advertised: &String| {
-        !env.network.accepts_wildcard_host() && listen::address_for(advertised) == address
-    };
-    let address = advertised.filter(needs_name).unwrap_or(address);
+    // Files of 0.1.5 have `*` in place of a host name, which a custom network can't bind.
+    let has_wildcard = env.network.accepts_wildcard_host();
+    let advertised =
+        config.topology.member(config.node).and_then(|member| member.address.as_deref());
+    let needs_name =
+        |advertised: &&str| !has_wildcard && listen::address_for(advertised) == address;
+    let address = advertised.filter(needs_name).map_or(address, str::to_owned);
 
-    match env.network.listen(&address).await {
-        Ok(listener) => Ok(Some(listener)),
+    let is_authenticated = matches!(config.security, Security::Sealed { .. });
+    let listener = DeferredListener {
+        node: config.node,
+        may_widen: has_wildcard && is_authenticated && listen::is_own_name(&address, advertised),
+        address: address.clone(),
+        network: Arc::clone(&env.network),
+        bound: None,
+    };
+
+    match listener.bind().await {
+        Ok(bound) => Ok(Some(bound)),
         Err(error) if error.kind() == ErrorKind::NotFound => {
             let node = config.node;
             tracing::warn!(node, "{address} does not resolve ({error}); retrying, check `listen`");
-            let network = Arc::clone(&env.network);
-            Ok(Some(Box::new(DeferredListener { node, address, network, bound: None })))
+            Ok(Some(Box::new(listener)))
         }
         Err(source) => Err(OpenError::Listen { address, source }),
     }
@@ -237,15 +246,30 @@ async fn bind_listener(
 struct DeferredListener {
     node: u64,
     address: String,
+    /// Whether all interfaces may stand in for the host name.
+    may_widen: bool,
     network: Arc<dyn Network>,
     bound: Option<Listener>,
 }
 
 impl DeferredListener {
+    /// Makes one attempt to bind. The future borrows nothing, because a listener is not `Sync`.
+    fn bind(&self) -> BoxFuture<'static, Listener> {
+        let network = Arc::clone(&self.network);
+        let mut address = self.address.clone();
+        let may_widen = self.may_widen;
+        Box::pin(async move {
+            if may_widen {
+                address = listen::for_own_name(&address).await?;
+            }
+            network.listen(&address).await
+        })
+    }
+
     /// Returns the bound listener, retrying the bind until the host name resolves.
     async fn wait_until_bound(&mut self) -> Result<&mut Listener, Error> {
         while self.bound.is_none() {
-            match self.network.listen(&self.address).await {
+            match self.bind().await {
                 Ok(listener) => {
                     tracing::info!(node = self.node, "listening for members on {}", self.address);
                     self.bound = Some(listener);

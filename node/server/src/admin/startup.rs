@@ -25,7 +25,7 @@ impl Admin {
         state: S,
     ) -> Result<Node<S>, OpenError> {
         let bind_error = |source| OpenError::Listen { address: self.http.clone(), source };
-        let listener = holm_transport::listen::bind(&self.http).await.map_err(bind_error)?;
+        let listener = self.listen().await.map_err(bind_error)?;
         let status = builder.announce_start();
         let routes = Routes::Startup(StartupRoutes { gate: Arc::clone(&self.gate), status });
 

@@ -4,6 +4,7 @@
 
 use super::{Bootstrap, ServeError};
 use crate::file::ServeConfig;
+use crate::http::Guarded;
 use holm_runtime::config::environment::Environment;
 use holm_runtime::config::{self, Config, VerifyLog};
 use holm_runtime::storage::open::{self, OpenError, StorageReport};
@@ -71,11 +72,26 @@ pub fn check(config: ServeConfig, bootstrap: Bootstrap) -> Result<String, ServeE
 
 /// Returns a warning for each listener whose host name would keep other machines out.
 fn check_listeners(config: &ServeConfig) -> Vec<String> {
-    let listeners = [("listen", config.listen.as_ref()), ("http", Some(&config.http))];
-    let check = |(key, address): (&str, Option<&String>)| {
-        Some(format!("{key}: {}", listen::check_name(address?)?))
-    };
-    listeners.into_iter().filter_map(check).collect()
+    let advertised = config.topology.member(config.node).and_then(|own| own.address.as_deref());
+    let has_http_auth = !config.serving.tokens.is_empty() || config.serving.guarded != Guarded::No;
+    let listeners = [
+        ("listen", config.listen.as_ref(), config.secrets.is_some()),
+        ("http", Some(&config.http), has_http_auth),
+    ];
+
+    let mut warnings = Vec::new();
+    for (key, address, is_authenticated) in listeners {
+        let Some(address) = address else { continue };
+
+        // On Debian, an authenticated listener on the member's own name moves to all interfaces.
+        let is_widened = is_authenticated
+            && listen::is_own_name(address, advertised)
+            && listen::is_debian_name(address);
+        if !is_widened && let Some(warning) = listen::check_name(address) {
+            warnings.push(format!("{key}: {warning}"));
+        }
+    }
+    warnings
 }
 
 /// Verifies the log and the snapshots. Retries on apparent corruption, because a running member may
