@@ -190,9 +190,8 @@ impl ServeConfig {
                     "is missing, but the topology tells others to dial member {} at {address}",
                     self.node
                 );
-                let listen = holm_transport::listen::address_for(address);
                 let hint =
-                    format!("add listen = \"{listen}\", or remove member {}'s address", self.node);
+                    format!("add listen = \"{address}\", or remove member {}'s address", self.node);
                 Err(FileError::new("listen", problem, hint))
             }
             (Some(listen), _) if *listen == self.http => {

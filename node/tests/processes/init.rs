@@ -136,13 +136,24 @@ fn init_accepts_member_addresses() {
 }
 
 #[test]
+fn init_gives_named_members_separate_listeners() {
+    let root = temp_dir();
+    run_ok(root.path(), "init --tls --address m1 --address m2 --dir new");
+    for id in 1..=2 {
+        let config = load(&root.path().join("new"), id);
+        assert_eq!(config.listen, Some(format!("m{id}:7600")));
+        assert_eq!(config.http, format!("m{id}:7680"));
+    }
+}
+
+#[test]
 fn init_creates_sites_and_witness() {
     let root = temp_dir();
     let out = run_ok(root.path(), "init --dir new --site north=a,b --site south=c,d --witness w");
     assert!(out.contains("Member 5 is the witness") && !out.contains("warning"), "{out}");
     let witness = load(&root.path().join("new"), 5);
     assert_eq!(witness.topology.witness().map(|member| member.id), Some(5));
-    assert_eq!((witness.listen.as_deref(), &*witness.http), (Some("*:7600"), "127.0.0.1:7680"));
+    assert_eq!((witness.listen.as_deref(), &*witness.http), (Some("w:7600"), "127.0.0.1:7680"));
     let may_dial = [(1, 2), (1, 5), (1, 3), (5, 1)].map(|(a, b)| witness.topology.may_dial(a, b));
     assert_eq!(may_dial, [true, true, false, false]);
     let own_files = files(&root.path().join("new/node5")).into_iter().map(|(path, _)| path);

@@ -65,7 +65,7 @@ pub(super) struct JoinArgs {
     /// 7600]
     #[arg(long, value_name = "HOST:PORT", value_parser = parse_member_address)]
     address: Option<String>,
-    /// Address to listen on [default: --address, or all interfaces if that is a host name]
+    /// Address to listen on [default: --address]
     #[arg(
         long,
         value_name = "HOST:PORT",
@@ -249,19 +249,13 @@ fn render_config(args: &JoinArgs, storage: &str, access: &AccessSettings) -> Str
     config_text(&args.ticket.cluster, args.ticket.node, &files, &addresses)
 }
 
-/// Replaces this machine's name with all interfaces, unless a listener lacks authentication.
 fn choose_listeners(args: &JoinArgs, access: &AccessSettings) -> ListenAddresses {
-    let for_peers = if args.insecure { str::to_owned } else { listen::address_for };
-    let listen = args.listen.clone().or_else(|| args.address.as_deref().map(for_peers));
-
-    // Any other name in `--http` selects an interface on purpose.
-    let host = |address: &str| address.rsplit_once(':').map(|(host, _)| host.to_lowercase());
-    let is_own_name = args.address.as_deref().and_then(host) == host(&args.http)
-        || listen::check_name(&args.http).is_some();
-    let http = if is_own_name && access.has_authentication {
+    // A member recognizes only its advertised name as this machine's when it starts.
+    let is_other_name = !listen::is_own_name(&args.http, args.address.as_deref());
+    let http = if is_other_name && access.has_authentication && listen::is_debian_name(&args.http) {
         listen::address_for(&args.http)
     } else {
         args.http.clone()
     };
-    ListenAddresses { listen, http }
+    ListenAddresses { listen: args.listen.clone().or_else(|| args.address.clone()), http }
 }

@@ -7,7 +7,7 @@ use crate::config::Config;
 use crate::config::secrets::{load_security, read_private_file};
 use crate::config::security::Security;
 pub use holm_state::fs::sync_directory;
-use holm_transport::{KeyPair, PrivateKey, Proxy, Secret, listen};
+use holm_transport::{KeyPair, PrivateKey, Proxy, Secret};
 use std::fmt::Write as _;
 use std::fs::{DirBuilder, File};
 use std::io::{self, Write as _};
@@ -81,7 +81,7 @@ impl Setup {
         private_directory_builder().create(&temporary)?;
 
         let addresses = |member: &Member| ListenAddresses {
-            listen: member.address.as_deref().map(listen::address_for),
+            listen: member.address.clone(),
             http: default_http_address(&self.topology, member),
         };
         // The empty string adds no extra settings to the members' configuration files.

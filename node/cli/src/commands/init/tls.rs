@@ -11,7 +11,6 @@ use holm_runtime::config::setup::{
 use holm_server::setup::write_new;
 use holm_server::terminal::{shell_path, shell_word};
 use holm_server::web::access::Token;
-use holm_transport::listen;
 use std::fs::{self, File};
 use std::io::Write;
 use std::path::Path;
@@ -36,8 +35,8 @@ pub(super) fn create(
         default_http_address(setup.topology(), member).replace(LOOPBACK, http_host(member))
     };
     let addresses = |member: &Member| ListenAddresses {
-        listen: member.address.as_deref().map(listen::address_for),
-        http: listen::address_for(&endpoint(member)),
+        listen: member.address.clone(),
+        http: endpoint(member),
     };
     setup.write(root, addresses, "")?;
 

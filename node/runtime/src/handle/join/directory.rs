@@ -76,14 +76,14 @@ impl JoinOptions {
         Self { address: Some(address.into()), ..self }
     }
 
-    /// Sets the address to listen on. Default: the member's [address](Self::with_address), or all
-    /// interfaces if that is a host name.
+    /// Sets the address to listen on. Default: the member's [address](Self::with_address).
     pub fn with_listen(self, listen: impl Into<String>) -> Self {
         Self { listen: Some(listen.into()), ..self }
     }
 
     /// Sets the address of the member's HTTP API, with the default port 7680. If the cluster has
-    /// authentication, a host name stands for all interfaces. Default: a port on loopback.
+    /// authentication, a host name other than that of the member's [address](Self::with_address)
+    /// stands for all interfaces. Default: a port on loopback.
     pub fn with_http(self, address: impl Into<String>) -> Self {
         Self { http: Some(address.into()), ..self }
     }
@@ -219,7 +219,7 @@ async fn create_member(
     check_admitted_entry(&requested, &config.topology)?;
 
     let mut addresses = ListenAddresses {
-        listen: options.listen.or(options.address.as_deref().map(listen::address_for)),
+        listen: options.listen.or_else(|| options.address.clone()),
         http: options
             .http
             .unwrap_or_else(|| setup::default_http_address(&config.topology, &requested)),
@@ -235,7 +235,9 @@ async fn create_member(
     for warning in &access.warnings {
         tracing::warn!(node = ticket.node, "{warning}");
     }
-    if access.has_authentication {
+    if access.has_authentication
+        && !listen::is_own_name(&addresses.http, options.address.as_deref())
+    {
         addresses.http = listen::address_for(&addresses.http);
     }
 
