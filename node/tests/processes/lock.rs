@@ -91,9 +91,10 @@ fn lock_goes_to_waiters_in_order_across_members() {
     assert_eq!(waiters.map(|mut waiter| waiter.wait_for_exit()), [Some(0); 3]);
     assert_eq!(cluster.read("order"), "1\n2\n3\nlate\n");
 
-    // The place of a killed waiter does not keep a free lock from anyone.
+    // The place of a killed waiter delays only the next holder.
     cluster.json(1, &request("PUT /v1/claims/a%2F.holm-waiter%2Fdead?time_ms=3600000"));
     lock(&cluster, "a --wait 0", "true").ok();
+    assert!(!cluster.holm(1, "locks a/.holm-waiter/").ok().contains("dead"));
 }
 
 #[test]

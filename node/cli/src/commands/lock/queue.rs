@@ -7,14 +7,20 @@ use crate::client::{ClientRequest, percent_encode, random_key};
 use crate::commands::Failure;
 use crate::commands::locks::{HeldLock, Page, page_request};
 use axum::http::{Method, StatusCode};
+use futures_util::future::join_all;
 use holm_runtime::rendezvous::WAITER_MARKER;
 use std::time::Duration;
 
-/// The time after which the place of a killed waiter expires.
-const PLACE_TTL: Duration = Duration::from_secs(20);
-const RENEWAL_INTERVAL: Duration = Duration::from_secs(5);
-/// Leaving is worth only a short wait, because a place expires anyway.
-const LEAVE_TIMEOUT: Duration = Duration::from_secs(2);
+/// A place lasts for the time waited, multiplied by this number, within the following bounds.
+const PLACE_TTL_FACTOR: u32 = 4;
+const PLACE_TTL_MIN: Duration = Duration::from_secs(20);
+const PLACE_TTL_MAX: Duration = Duration::from_hours(1);
+/// A place is renewed after its TTL, divided by this number.
+const RENEWAL_DIVISOR: u32 = 2;
+/// The pause after a failed renewal.
+const RETRY_INTERVAL: Duration = Duration::from_secs(5);
+/// Releasing a place is worth only a short wait, because the next waiter would release it too.
+const RELEASE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// One contender's view of the queue.
 pub(super) struct Queue<'a> {
@@ -25,61 +31,149 @@ pub(super) struct Queue<'a> {
     id: String,
     /// The fencing token of this contender's place, once it has one.
     token: Option<u64>,
+    arrived_at: Duration,
     renew_at: Duration,
+}
+
+/// Returns the TTL of a place. Each renewal is a write on every member, so a standby that waits for
+/// months must renew seldom.
+fn place_ttl(lock_ttl: Duration, waited: Duration) -> Duration {
+    (waited * PLACE_TTL_FACTOR).clamp(PLACE_TTL_MIN, PLACE_TTL_MAX).max(lock_ttl)
 }
 
 impl<'a> Queue<'a> {
     pub(super) fn new(args: &'a LockArgs) -> Self {
-        let prefix = format!("{}{WAITER_MARKER}", args.name);
-        Self { args, prefix, id: random_key(), token: None, renew_at: Duration::ZERO }
+        Self {
+            args,
+            prefix: format!("{}{WAITER_MARKER}", args.name),
+            id: random_key(),
+            token: None,
+            arrived_at: now(),
+            renew_at: Duration::ZERO,
+        }
     }
 
-    /// Counts the waiters that came earlier. A refused listing counts as empty.
-    pub(super) async fn count_ahead(&self) -> Result<usize, Failure> {
-        let is_ahead = |place: &&HeldLock| {
-            !place.key.ends_with(&self.id) && self.token.is_none_or(|own| place.token < own)
-        };
-
-        let mut count = 0;
-        let mut last = None;
+    /// Returns the places of the waiters that came earlier, in their order, from a member's local
+    /// state. A refused listing counts as empty.
+    pub(super) async fn list_ahead(&mut self) -> Result<Vec<HeldLock>, Failure> {
+        let mut places = Vec::new();
         loop {
-            let request = page_request(&self.prefix, last.as_ref());
+            let request = page_request(&self.prefix, places.last());
             let response = self.args.client_args.send(&request).await?;
-            let Some(mut page) = response.json::<Page>() else { return Ok(count) };
+            let Some(page) = response.json::<Page>() else { return Ok(Vec::new()) };
 
-            count += page.claims.iter().filter(is_ahead).count();
-            last = page.claims.pop();
+            places.extend(page.claims);
             if !page.more {
-                return Ok(count);
+                break;
             }
         }
+
+        // The listing has the current token, which a restore changes.
+        if let Some(own) = places.iter().find(|place| place.key.ends_with(&self.id)) {
+            let token = own.token;
+            self.token = Some(token);
+            places.retain(|place| place.token < token);
+        } else if self.token.is_some() {
+            // The place has expired, or another waiter has released it after a missed turn.
+            self.renew_at = Duration::ZERO;
+        }
+
+        places.sort_by_key(|place| place.token);
+        Ok(places)
     }
 
     /// Takes or renews this contender's place, if that is due. Returns false if a request failed.
     pub(super) async fn keep_place(&mut self) -> bool {
-        if now() < self.renew_at {
+        let sent_at = now();
+        if sent_at < self.renew_at {
             return true;
         }
 
         let client_args = &self.args.client_args;
-        let mut request = self.request(Method::PUT, &format!("time_ms={}", PLACE_TTL.as_millis()));
+        let ttl = place_ttl(self.args.ttl, sent_at - self.arrived_at);
+        let mut request =
+            request(Method::PUT, &self.key(), &format!("time_ms={}", ttl.as_millis()));
         request.key = Some(self.id.clone());
         let response = client_args.send_within(&request, client_args.timeout).await;
-        self.renew_at = now() + RENEWAL_INTERVAL;
 
         let granted = response.ok().filter(|response| response.status == StatusCode::OK);
-        let place = granted.and_then(|response| response.json::<HeldLock>());
-        place.inspect(|place| self.token = Some(place.token)).is_some()
+        let Some(place) = granted.and_then(|response| response.json::<HeldLock>()) else {
+            self.renew_at = now() + RETRY_INTERVAL;
+            return false;
+        };
+        self.token = Some(place.token);
+        self.renew_at = sent_at + ttl / RENEWAL_DIVISOR;
+        true
     }
 
-    pub(super) async fn leave(&mut self) {
-        let Some(token) = self.token.take() else { return };
-        let request = self.request(Method::DELETE, &format!("token={token}"));
-        let _ = self.args.client_args.send_within(&request, LEAVE_TIMEOUT).await;
+    /// Releases this contender's place, and those of the waiters that have `missed` their turn. A
+    /// killed waiter would otherwise delay each holder until its place expires.
+    pub(super) async fn leave(&mut self, missed: &[HeldLock]) {
+        let own_key = self.key();
+        let own = self.token.take().map(|token| (&own_key, token));
+        self.renew_at = Duration::ZERO;
+
+        let client_args = &self.args.client_args;
+        let places = missed.iter().map(|place| (&place.key, place.token)).chain(own);
+        let requests: Vec<_> = places
+            .map(|(key, token)| request(Method::DELETE, key, &format!("token={token}")))
+            .collect();
+        let release = |request| client_args.send_within(request, RELEASE_TIMEOUT);
+        join_all(requests.iter().map(release)).await;
     }
 
-    fn request(&self, method: Method, query: &str) -> ClientRequest {
-        let path = format!("/v1/claims/{}{}?{query}", percent_encode(&self.prefix), self.id);
-        ClientRequest { method, ..ClientRequest::get(path) }
+    fn key(&self) -> String {
+        format!("{}{}", self.prefix, self.id)
+    }
+}
+
+fn request(method: Method, key: &str, query: &str) -> ClientRequest {
+    let path = format!("/v1/claims/{}?{query}", percent_encode(key));
+    ClientRequest { method, ..ClientRequest::get(path) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::client::mock::MockServer;
+    use crate::client::mock::Reaction::Json;
+    use crate::commands::{Cli, Command};
+    use clap::Parser;
+
+    /// Counts the writes of a waiter in each of its first two hours.
+    fn writes_per_hour(lock_ttl: Duration) -> [u32; 2] {
+        let hour = Duration::from_hours(1);
+        let mut writes = [0; 2];
+        let mut waited = Duration::ZERO;
+        while waited < 2 * hour {
+            writes[usize::from(waited >= hour)] += 1;
+            waited += place_ttl(lock_ttl, waited) / RENEWAL_DIVISOR;
+        }
+        writes
+    }
+
+    #[test]
+    fn writes_fall_with_time_waited_and_with_ttl() {
+        assert_eq!(writes_per_hour(Duration::from_secs(1)), [7, 2]);
+        assert_eq!(writes_per_hour(Duration::from_secs(20)), [7, 2]);
+        assert_eq!(writes_per_hour(Duration::from_mins(10)), [4, 2]);
+        assert_eq!(writes_per_hour(Duration::from_hours(24)), [1, 0]);
+    }
+
+    #[tokio::test]
+    async fn place_is_taken_again_only_once_it_is_gone() {
+        let granted = Json(r#"{"member":1,"token":7,"left_ms":1}"#);
+        let mock =
+            MockServer::start(&[granted, Json(r#"{"claims":[],"more":false}"#), granted]).await;
+        let line = format!("holm lock a --ttl 1h --endpoint {} -- true", mock.endpoint);
+        let Command::Lock(args) = Cli::parse_from(line.split(' ')).command else { panic!() };
+        let mut queue = Queue::new(&args);
+
+        assert!(queue.keep_place().await && queue.keep_place().await);
+        assert_eq!(mock.heads().len(), 1);
+        assert!(mock.heads()[0].contains("time_ms=3600000"));
+
+        assert!(queue.list_ahead().await.is_ok() && queue.keep_place().await);
+        assert_eq!(mock.heads().len(), 3);
     }
 }

@@ -1,4 +1,8 @@
 //! Waits for the lock of `holm lock`, also through an outage of the cluster.
+//!
+//! A waiter polls a member's local state, which writes nothing, but is stale if that member is cut
+//! off. It therefore gives up only if the quorum has refused its claim, and keeps waiting only
+//! while a quorum confirms the member.
 
 use super::holder::{Lock, POLL_INTERVAL, now};
 use super::queue::Queue;
@@ -10,7 +14,6 @@ use crate::commands::{Failure, print_error};
 use crate::interrupt;
 use axum::http::{Method, StatusCode};
 use serde_json::Value;
-use std::mem::discriminant;
 use std::time::Duration;
 use tokio::time::sleep;
 
@@ -21,6 +24,8 @@ const POLL_DIVISOR: u32 = 4;
 const POLL_INTERVAL_MIN: Duration = Duration::from_millis(10);
 /// The time for which a free lock is left to each earlier waiter, which may have been killed.
 const TURN_TIMEOUT: Duration = Duration::from_secs(2);
+/// The time after which a waiter confirms that its member reaches a quorum.
+const CONFIRMATION_INTERVAL: Duration = Duration::from_secs(5);
 /// The time for which an interrupted waiter awaits a response, which may grant it the lock.
 const LAST_RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -28,15 +33,7 @@ const LAST_RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 pub(super) async fn acquire(args: &LockArgs) -> Result<Lock<'_>, Failure> {
     args.client_args.client().map_err(not_started)?;
 
-    // The idempotency key identifies the holder, so it is random despite `--idempotency-key`.
-    let path =
-        format!("/v1/claims/{}?time_ms={}", percent_encode(&args.name), args.ttl.as_millis());
-    let mut waiter = Waiter {
-        args,
-        claim: ClientRequest::idempotent(Method::PUT, path, ""),
-        deadline: args.wait.map(|wait| now() + wait),
-        queue: Queue::new(args),
-    };
+    let mut waiter = Waiter::new(args);
 
     interrupt::defer();
     let abandoned = async {
@@ -48,7 +45,7 @@ pub(super) async fn acquire(args: &LockArgs) -> Result<Lock<'_>, Failure> {
         () = abandoned => Err(interrupted()),
     };
 
-    waiter.queue.leave().await;
+    waiter.queue.leave(&[]).await;
     result
 }
 
@@ -75,29 +72,53 @@ struct Waiter<'a> {
 /// The outcome of an attempt to acquire the lock.
 enum Attempt<'a> {
     Acquired(Lock<'a>),
-    Held(HeldLock),
+    /// The quorum has refused the claim.
+    Refused(HeldLock),
+    /// No claim was requested, because other waiters are ahead, and a member shows this holder.
+    Deferred(HeldLock),
     Unavailable(Failure),
 }
 
+/// The end of the wait for a turn.
+enum Turn {
+    /// This contender may request the claim. The earlier waiters with these places have not.
+    Own { missed: Vec<HeldLock> },
+    /// A member's local state shows this holder.
+    Other(HeldLock),
+}
+
 impl<'a> Waiter<'a> {
+    fn new(args: &'a LockArgs) -> Self {
+        // The idempotency key identifies the holder, so it is random despite `--idempotency-key`.
+        let path =
+            format!("/v1/claims/{}?time_ms={}", percent_encode(&args.name), args.ttl.as_millis());
+        Self {
+            args,
+            claim: ClientRequest::idempotent(Method::PUT, path, ""),
+            deadline: args.wait.map(|wait| now() + wait),
+            queue: Queue::new(args),
+        }
+    }
+
     async fn run(&mut self) -> Result<Lock<'a>, Failure> {
         let name = &self.args.name;
         let mut previous = None;
         while interrupt::received().is_none() {
             let attempt = self.attempt().await.map_err(not_started)?;
             let is_first = previous.is_none();
-            let is_news = previous != Some(discriminant(&attempt));
-            previous = Some(discriminant(&attempt));
+            let is_available = !matches!(attempt, Attempt::Unavailable(_));
+            let is_news = previous != Some(is_available);
+            previous = Some(is_available);
 
             match attempt {
                 Attempt::Acquired(lock) => return Ok(lock),
-                Attempt::Held(mut held) => {
-                    if !self.has_time() {
-                        let holder = held.describe(&self.args.client_args, name).await;
-                        let hint = "try again, or use a longer --wait";
-                        let message = format!("the lock `{name}` is held {holder}; {hint}");
-                        return Err(Failure { code: EXIT_BUSY, message });
-                    }
+                Attempt::Refused(mut held) if !self.has_time() => {
+                    let holder = held.describe(&self.args.client_args, name).await;
+                    let hint = "try again, or use a longer --wait";
+                    let message = format!("the lock `{name}` is held {holder}; {hint}");
+                    return Err(Failure { code: EXIT_BUSY, message });
+                }
+                Attempt::Refused(mut held) | Attempt::Deferred(mut held) => {
                     self.queue.keep_place().await;
                     if is_news {
                         let holder = held.describe(&self.args.client_args, name).await;
@@ -121,11 +142,11 @@ impl<'a> Waiter<'a> {
 
     /// Requests the claim. Fails on a refusal that no waiting can change.
     async fn attempt(&mut self) -> Result<Attempt<'a>, Failure> {
-        match self.wait_for_turn().await {
-            Ok(None) => {}
-            Ok(Some(held)) => return Ok(Attempt::Held(held)),
+        let missed = match self.wait_for_turn().await {
+            Ok(Turn::Own { missed }) => missed,
+            Ok(Turn::Other(held)) => return Ok(Attempt::Deferred(held)),
             Err(failure) => return Ok(Attempt::Unavailable(failure)),
-        }
+        };
 
         let client_args = &self.args.client_args;
         let sent_at = now();
@@ -134,41 +155,59 @@ impl<'a> Waiter<'a> {
             Err(failure) => return Ok(Attempt::Unavailable(failure)),
         };
         if response.status == StatusCode::CONFLICT {
-            return Ok(Attempt::Held(response.json().ok_or(NOT_HOLM_ERROR)?));
+            return Ok(Attempt::Refused(response.json().ok_or(NOT_HOLM_ERROR)?));
         }
 
         let granted: HeldLock = check_status(response)?.json().ok_or(NOT_HOLM_ERROR)?;
-        self.queue.leave().await;
+        self.queue.leave(&missed).await;
         let lock = Lock::confirm(self.args, granted.token, sent_at).await;
         Ok(lock.map_or_else(Attempt::Unavailable, Attempt::Acquired))
     }
 
-    /// Leaves a free lock to the earlier waiters. Returns the holder, or `None` once it is this
-    /// contender's turn.
-    async fn wait_for_turn(&mut self) -> Result<Option<HeldLock>, Failure> {
+    /// Leaves a free lock to the earlier waiters.
+    async fn wait_for_turn(&mut self) -> Result<Turn, Failure> {
         let LockArgs { name, client_args, .. } = self.args;
-        let mut previous_count = 0;
+        let mut ahead = self.queue.list_ahead().await?;
+        let is_confirmed = ahead.is_empty() || self.confirm_member().await?;
+
         let mut moved_at = now();
-        loop {
-            // Once `--wait` is over, a free lock gets only one more turn to find its holder.
-            let count = self.queue.count_ahead().await?;
-            let count = if self.has_time() { count } else { count.min(1) };
-            if count != previous_count {
-                previous_count = count;
-                moved_at = now();
-            }
-            if now() >= moved_at + TURN_TIMEOUT * u32::try_from(count)? {
-                return Ok(None);
+        while !ahead.is_empty() {
+            let page: Page = fetch_json(client_args, &page_request(name, None)).await?;
+            match page.claims.into_iter().find(|claim| claim.key == *name) {
+                Some(held) if is_confirmed && self.has_time() => return Ok(Turn::Other(held)),
+                // The holder may be stale, so the claim decides.
+                Some(_) => break,
+                None => {}
             }
 
-            let page: Page = fetch_json(client_args, &page_request(name, None)).await?;
-            if let Some(held) = page.claims.into_iter().find(|claim| claim.key == *name) {
-                return Ok(Some(held));
+            // Once `--wait` is over, a free lock gets only one more turn to find its holder.
+            let turns = if self.has_time() { ahead.len() } else { 1 };
+            if now() >= moved_at + TURN_TIMEOUT * u32::try_from(turns)? {
+                ahead.truncate(turns);
+                return Ok(Turn::Own { missed: ahead });
             }
 
             self.queue.keep_place().await;
             pause(moved_at).await;
+
+            // The list only shrinks, so that members with different states behind a load balancer
+            // can't restart the time for ever.
+            let listed = self.queue.list_ahead().await?;
+            let previous_count = ahead.len();
+            ahead.retain(|place| listed.iter().any(|other| other.token == place.token));
+            if ahead.len() < previous_count {
+                moved_at = now();
+            }
         }
+        Ok(Turn::Own { missed: Vec::new() })
+    }
+
+    /// Makes a linearizable read, which writes nothing. Later requests go to the member that has
+    /// responded, whose state is then current. Returns false if the read is forbidden, as by a
+    /// proxy.
+    async fn confirm_member(&self) -> Result<bool, Failure> {
+        let response = self.args.client_args.send(&ClientRequest::get("/v1/members")).await?;
+        Ok(response.status == StatusCode::OK)
     }
 
     /// Returns whether a failure of the first attempt is worth waiting out. A mistake in the
@@ -178,12 +217,17 @@ impl<'a> Waiter<'a> {
         is_limited || self.read_token().await.is_ok()
     }
 
-    /// Polls until the holder with `token` is gone, or a failed write shows that reads may be
-    /// stale.
+    /// Polls until the holder with `token` is gone, or the reads may be stale.
     async fn wait_for_release(&mut self, token: u64) {
         let since = now();
+        let mut confirmed_at = since;
         while self.has_time() && interrupt::received().is_none() && self.queue.keep_place().await {
             pause(since).await;
+
+            if now() >= confirmed_at + CONFIRMATION_INTERVAL {
+                let Ok(true) = self.confirm_member().await else { return };
+                confirmed_at = now();
+            }
             if self.read_token().await.ok().flatten() != Some(token) {
                 return;
             }
@@ -201,3 +245,6 @@ impl<'a> Waiter<'a> {
         self.deadline.is_none_or(|deadline| now() < deadline)
     }
 }
+
+#[cfg(test)]
+mod tests;
