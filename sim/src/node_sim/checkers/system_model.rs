@@ -113,6 +113,15 @@ pub(crate) fn record_committed(member: u64, entry: &Entry) {
     });
 }
 
+/// Records a committed configuration, unless one is known. That of a restore is in no entry.
+pub(crate) fn record_first_configuration(index: Index, configuration: &Configuration) {
+    SystemModel::with(|model| {
+        if model.configurations.is_empty() && !configuration.is_empty() {
+            model.configurations.insert(index, configuration.clone());
+        }
+    });
+}
+
 /// Checks that the committed configuration at `index` includes a membership change.
 pub(crate) fn check_change(change: &Change, index: Index) {
     let is_included = |configuration: &Configuration| {

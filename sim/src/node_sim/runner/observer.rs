@@ -39,6 +39,9 @@ pub(super) fn observe(probe: Probe<'_>) {
         Probe::Iteration { member, status, applied, newest: (index, configuration) } => {
             configurations::record_latest(member.node.0, index, configuration);
             configurations::record_commit(member.node.0, status.committed.0);
+            if index <= status.committed {
+                system_model::record_first_configuration(index, configuration);
+            }
             log_time::record_iteration(member.node.0, status, applied);
             cluster::record_iteration(member, status, applied);
             if status.role == "leader" {
