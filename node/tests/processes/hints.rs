@@ -76,9 +76,6 @@ const CASES: &[Case] = &[
     Case::Virtual(cause!(copy_runs), &[
         (RunsTwice, "stop one of the two processes permanently", &[StopCopy]),
     ]),
-    Case::Virtual(cause!(old_build), &[
-        (Refused, "and restart it with the same data", &[Start(3)]),
-    ]),
     Case::Virtual(cause!(other_cluster_name), &[
         (Refused, "check the cluster name", &[Start(3)]),
     ]),

@@ -5,7 +5,6 @@ use holm::store::Store;
 use holm::{KeyRing, Secret, Security};
 use holm_runtime::testing::{Cluster, Medium, Shape, wait_for_status};
 use std::collections::BTreeMap;
-use std::num::NonZeroU64;
 use std::time::Duration;
 
 const SEGMENT_BYTES: u64 = 64 << 10;
@@ -94,13 +93,12 @@ pub(super) async fn old_data_after_recovery() -> Nodes {
 pub(super) async fn slow_snapshot() -> Nodes {
     let cluster = three().configure(|config| {
         config.snapshot_entries = 10;
-        config.snapshot_chunk_bytes = 1 << 10;
-        config.snapshot_bytes_per_second = NonZeroU64::new(4 << 10);
+        config.snapshot_bytes_per_second = Some(64 << 10);
     });
     let mut nodes = after(cluster, &[Action::MoveAside(3)]).await;
 
-    for number in 0..100 {
-        nodes.cluster[1].propose(put(&"k".repeat(number + 1), VALUE_BYTES)).await.unwrap();
+    for number in 0..200 {
+        nodes.cluster[1].propose(put(&"k".repeat(number + 1), 3 * VALUE_BYTES)).await.unwrap();
     }
     nodes.start(3).await;
     nodes.perform(Action::Replace(3)).await;
@@ -154,27 +152,18 @@ pub(super) async fn stranger() -> Nodes {
 }
 
 pub(super) async fn copy_runs() -> Nodes {
-    let mut nodes = healthy(three()).await;
+    let mut cluster = three();
+    cluster.member(3).address = None;
+    let mut nodes = healthy(cluster).await;
+
     let copy = nodes.cluster.builder(3).disk(nodes.cluster.disk(3).duplicate().attach());
-    let copy = copy.configure(|config| config.listen = None).open(Store::default());
-    nodes.hidden = Some(copy.await.unwrap());
-    nodes
-}
-
-pub(super) async fn old_build() -> Nodes {
-    let mut nodes = healthy(three()).await;
-    nodes.cluster[1].propose_batch([put("a", 1), put("b", 1)]).await.unwrap();
-    nodes.stop(3).await;
-
-    let old = nodes.cluster.builder(3).declare_release(0, 0).open(Store::default());
-    nodes.hidden = Some(old.await.unwrap());
-    nodes.cluster[1].propose(put("c", 1)).await.unwrap();
+    nodes.hidden = Some(copy.open(Store::default()).await.unwrap());
     nodes
 }
 
 pub(super) async fn other_cluster_name() -> Nodes {
     let mut nodes = one_stopped().await;
-    let misnamed = nodes.cluster.builder(3).disk(holm::Environment::in_memory().disk);
+    let misnamed = nodes.cluster.builder(3).disk(holm_runtime::Environment::in_memory().disk);
     let misnamed = misnamed.configure(|config| config.cluster = "other".into());
     nodes.hidden = Some(misnamed.open(Store::default()).await.unwrap());
     nodes

@@ -2,13 +2,11 @@
 
 use super::{NodeCause, Step};
 use holm::health::{Diagnosis, Verdict};
-use holm::members::{Change, MemberRole};
+use holm::members::MemberRole;
 use holm::store::{Command, Store};
 use holm::{Node, Role};
 use holm_runtime::cluster::diagnosis::{Survey, authority};
-use holm_runtime::testing::{
-    Cluster, TIMEOUT, is_connected, key_ring, wait_for_status, wait_until,
-};
+use holm_runtime::testing::{Cluster, TIMEOUT, key_ring, readmit, wait_until};
 use std::collections::BTreeMap;
 use std::time::{Duration, UNIX_EPOCH};
 use tokio::time::{Instant, sleep};
@@ -103,11 +101,7 @@ impl Nodes {
                 self.stop(id).await;
                 self.cluster.wipe(id);
             }
-            Action::Replace(node) => {
-                let leader = self.leader().await;
-                wait_for_status(leader, |status| is_connected(status, node)).await;
-                leader.change_members(Change::Readmit { node }, None).await.unwrap();
-            }
+            Action::Replace(id) => readmit(self.leader().await, id).await,
             Action::Recover(id) => {
                 self.stop(id).await;
                 let recovery = self.cluster.plan_recovery(id, &[1, 2, 3]).await.unwrap();
