@@ -311,11 +311,8 @@ impl Scenario {
         require(!lacks_check, "settings.check_quorum", "pre-vote needs it; turn off both")?;
 
         let lacks_lease = self.settings.lease_reads && self.settings.check_quorum == Some(false);
-        require(
-            !lacks_lease,
-            "settings.lease_reads",
-            "a leader has no lease without check_quorum",
-        )?;
+        let problem = "a leader has no lease without check_quorum";
+        require(!lacks_lease, "settings.lease_reads", problem)?;
 
         let (election_ticks, heartbeat_ticks) = self.ticks();
         let problem = "must be longer than the heartbeat interval, which is at least one tick";
