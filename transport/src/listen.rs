@@ -21,22 +21,32 @@ const DEBIAN_LOOPBACK: Ipv4Addr = Ipv4Addr::new(127, 0, 1, 1);
 /// # Errors
 /// A name that does not resolve is reported as `NotFound`.
 pub async fn for_own_name(address: &str) -> io::Result<String> {
-    if is_usable(&resolve(address).await?) {
+    let addresses = resolve(address).await?;
+    if !addresses.iter().any(is_local) {
+        // An interface of a private network that is not up yet looks the same as NAT.
+        tracing::warn!(
+            "{address} is no address of this machine, so the member listens on all interfaces; \
+             behind NAT, write `*` as the host, and otherwise write the IP address"
+        );
+    } else if needs_all_interfaces(&addresses) {
+        tracing::info!("{address} names no single network interface; listening on all");
+    } else {
         return Ok(address.to_owned());
     }
-
-    tracing::info!("{address} names no network interface of this machine; listening on all");
     Ok(address_for(address))
 }
 
-/// Returns whether others can reach a listener on a name with these `addresses`.
-fn is_usable(addresses: &[SocketAddr]) -> bool {
-    let is_local = |address: &SocketAddr| {
-        let mut any_port = *address;
-        any_port.set_port(0);
-        UdpSocket::bind(any_port).is_ok()
-    };
-    !addresses.iter().any(is_debian_loopback) && addresses.iter().any(is_local)
+fn is_local(address: &SocketAddr) -> bool {
+    let mut any_port = *address;
+    any_port.set_port(0);
+    UdpSocket::bind(any_port).is_ok()
+}
+
+/// Returns whether others may miss a listener that binds one of a name's `addresses`.
+fn needs_all_interfaces(addresses: &[SocketAddr]) -> bool {
+    let mut external = addresses.iter().map(SocketAddr::ip).filter(|ip| !ip.is_loopback());
+    let first = external.next();
+    addresses.iter().any(is_debian_loopback) || external.any(|other| Some(other) != first)
 }
 
 fn is_debian_loopback(address: &SocketAddr) -> bool {
@@ -95,7 +105,7 @@ fn loopback_warning(address: &str, bound: SocketAddr) -> Option<String> {
     (has_host_name(address) && bound.ip().is_loopback()).then(|| {
         format!(
             "{address} resolves to the loopback address {} here, so other machines can't connect; \
-             listen on \"{}\" instead",
+             unless all members run on this machine, listen on \"{}\" instead",
             bound.ip(),
             address_for(address)
         )
@@ -170,11 +180,14 @@ mod tests {
     }
 
     #[test]
-    fn name_is_usable_if_local_and_not_mapped_by_debian() {
-        let [local, debian, gateway] =
-            ["127.0.0.1:1", "127.0.1.1:1", "203.0.113.213:1"].map(|text| text.parse().unwrap());
-        assert!(is_usable(&[local]) && is_usable(&[gateway, local]));
-        assert!(!is_usable(&[debian]) && !is_usable(&[gateway]));
+    fn name_needs_all_interfaces_on_debian_or_with_several_addresses() {
+        let [local, debian, v4, v6] =
+            ["127.0.0.1:1", "127.0.1.1:1", "203.0.113.213:1", "[2001:db8::1]:1"]
+                .map(|text| text.parse().unwrap());
+        assert!(is_local(&local) && !is_local(&v4));
+
+        assert!(!needs_all_interfaces(&[local]) && !needs_all_interfaces(&[v4, v4]));
+        assert!(needs_all_interfaces(&[debian]) && needs_all_interfaces(&[v6, v4]));
     }
 
     #[test]

@@ -315,7 +315,8 @@ fn data_dir_hint(error: &io::Error) -> &'static str {
 
     match error.kind() {
         ErrorKind::PermissionDenied => {
-            "; give the user that runs holm write permission, or choose another data_dir"
+            "; give the user that runs holm write permission for the directory and its files, as \
+             `holm install /etc/holm/NAME` does"
         }
         ErrorKind::ReadOnlyFilesystem => {
             "; mount that file system read-write, or choose another data_dir"

@@ -68,7 +68,19 @@ fn overridden_staged_backup_refuses_start() {
     fs::rename(cluster.data_of(1), cluster.path("state")).unwrap();
     cluster.holm(1, "restore file --stage --config node1/holm.toml").ok();
 
-    check.fails(2, "node1/data holds a staged backup");
+    let error = check.fails(2, "node1/data holds a staged backup").stderr;
+
+    // The hint's command makes the member start from the backup.
+    command("sh", "-ec").arg(error.split('`').nth(1).unwrap()).ok();
+    assert_contains(&check.ok(), "it has no log yet");
+    assert!(cluster.path("state.old").exists() && !cluster.data_of(1).exists());
+}
+
+#[test]
+fn empty_directory_is_not_called_the_one_with_the_data() {
+    let (cluster, _) = member_with_state_directory();
+    let output = unwrapped(&cluster.holm(1, CHECK).arg("--data-dir=empty").ok());
+    assert_contains(&output, "node1/data holds this member's files, but the member would start in");
 }
 
 #[test]

@@ -172,6 +172,18 @@ fn second_cluster_disturbs_no_installed_member() {
 }
 
 #[test]
+fn installed_member_is_not_offered_a_second_installation() {
+    let cluster = TestCluster::new(1, "");
+    install(&cluster, "node1").ok();
+    let topology = "root/etc/holm/topology.toml";
+    fs::write(cluster.path(topology), cluster.read(topology) + "# updated\n").unwrap();
+
+    install(&cluster, "node1").fails(1, "this member is already installed");
+    move_file(&cluster, "node1", "renamed");
+    install(&cluster, "renamed").fails(1, "this member is already installed");
+}
+
+#[test]
 fn failed_move_is_undone() {
     let cluster = used_member();
     symlink("nowhere", cluster.path("node1/data/unreadable")).unwrap();

@@ -6,7 +6,10 @@ use holm_runtime::config::settings::Settings;
 use holm_runtime::storage::contents::Contents;
 use holm_runtime::{Config, Storage};
 use holm_server::file::{self, Overrides};
+use holm_server::terminal::shell_word;
 use std::path::{Path, PathBuf};
+
+const MEMBER_FILES: &str = "this member's files";
 
 /// Returns the directory that the systemd unit provides. Up to 0.1.4, it overrode every file.
 pub(super) fn state_directory() -> Option<PathBuf> {
@@ -106,18 +109,25 @@ impl Overridden {
     /// Fails if the member would start empty, although another directory holds its data.
     pub(super) fn check_bootstrap(&self) -> Result<(), Failure> {
         match self.with_data.first() {
-            Some(path) if !self.is_chosen_used => Err(self.refuse(path, "this member's files")),
+            Some(path) if !self.is_chosen_used => Err(self.refuse(path, MEMBER_FILES)),
             _ => Ok(()),
         }
     }
 
     fn refuse(&self, path: &Path, contents: &str) -> Failure {
-        Failure::usage(format!(
-            "data_dir: {} holds {contents}, but the member would start in {}; move the first \
-             directory to the place of the second, or aside",
-            path.display(),
-            self.chosen_name()
-        ))
+        Failure::usage(self.describe_ignored(path, contents))
+    }
+
+    /// Describes a directory that the member should probably use instead of the chosen one.
+    fn describe_ignored(&self, path: &Path, contents: &str) -> String {
+        let remedy = self.chosen.as_ref().and_then(|chosen| move_command(path, chosen));
+        format!(
+            "data_dir: {} holds {contents}, but the member would start in {}; if it is outdated, \
+             move it aside; to use it, stop the member and {}",
+            absolute_name(path),
+            self.chosen_name(),
+            remedy.map_or("make it the data_dir".into(), |command| format!("run `{command}`"))
+        )
     }
 
     fn chosen_name(&self) -> String {
@@ -126,7 +136,7 @@ impl Overridden {
 
     /// Returns the value of the report's field `data_directories`.
     pub(super) fn data_directories(&self) -> Vec<String> {
-        if self.with_data.is_empty() {
+        if !self.is_chosen_used {
             return Vec::new();
         }
 
@@ -141,6 +151,10 @@ impl Overridden {
             return Some(format!("data_dir: {description}; {DUPLICATE_DATA_HINT}"));
         }
 
+        if let Some(path) = self.with_data.first() {
+            return Some(self.describe_ignored(path, MEMBER_FILES));
+        }
+
         self.overrides_choice.then(|| {
             format!(
                 "data_dir: the file chooses another storage, but the member uses {}, which \
@@ -150,6 +164,20 @@ impl Overridden {
             )
         })
     }
+}
+
+/// Returns the shell command that puts the directory `from` in the place of `to`, and keeps that.
+/// Without `-T`, `mv` would move one into the other, where the member would not find it.
+fn move_command(from: &Path, to: &Path) -> Option<String> {
+    let quote = |name: String| shell_word(&name);
+    let source = quote(absolute_name(from))?;
+    let target = quote(absolute_name(to))?;
+    if !to.exists() {
+        return Some(format!("mv -T {source} {target}"));
+    }
+
+    let aside = quote(format!("{}.old", absolute_name(to).trim_end_matches('/')))?;
+    Some(format!("mv -T {target} {aside} && mv -T {source} {target}"))
 }
 
 /// Returns the data directories that the file and the environment name.
@@ -183,5 +211,6 @@ fn absolute_name(path: &Path) -> String {
 
 /// Returns whether the member's directory holds files that no restart can make usable.
 pub(super) fn is_foreign(config: &Config) -> bool {
-    matches!(&config.storage, Storage::Disk(path) if Contents::of(path, config) == Contents::Foreign)
+    let Storage::Disk(path) = &config.storage else { return false };
+    Contents::of(path, config) == Contents::Foreign
 }

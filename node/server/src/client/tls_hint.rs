@@ -2,7 +2,7 @@
 //! the text.
 
 /// Parts of the messages of rustls and hyper, each with its hint. The first match applies.
-const HINTS: [(&str, &str); 9] = [
+const HINTS: [(&str, &str); 10] = [
     (
         CA_AS_SERVER,
         "create the certificate with `holm init --tls`, or pass `-addext \
@@ -34,12 +34,12 @@ const HINTS: [(&str, &str); 9] = [
         "the server does not use TLS: specify the HTTP port (7680 by default) and not the peer \
          port, or use http://",
     ),
-    (
-        "invalid HTTP version",
-        "specify the HTTP port (7680 by default) and not the peer port, or, if the server uses \
-         TLS, use https:// and specify its CA with --ca",
-    ),
+    ("invalid HTTP version", NOT_HTTP_HINT),
+    // The peer port speaks first, and its greeting may arrive before the request is sent.
+    ("received unexpected message from connection", NOT_HTTP_HINT),
 ];
+const NOT_HTTP_HINT: &str = "specify the HTTP port (7680 by default) and not the peer port, or, if \
+    the server uses TLS, use https:// and specify its CA with --ca";
 const CA_AS_SERVER: &str = "the server presents a CA certificate as its own";
 
 /// Returns the hint for a problem, if the problem is a TLS failure.

@@ -135,7 +135,9 @@ impl<'a> Data<'a> {
         user.require(Access::Search, "data_dir", parent)?;
 
         // The member's user can edit an installed file, and must not gain a directory by that.
-        let may_take = !self.layout.is_in_place() || !directory.exists();
+        // Nor may a mistaken setting give away a directory with other files.
+        let is_members = directory.join(LOCK).exists() || list_data(directory)?.is_empty();
+        let may_take = !directory.exists() || (is_members && !self.layout.is_in_place());
         create_private_directory(directory).map_err(at(directory))?;
         let mut paths = disk::list(directory)?;
         paths.retain(|path| path.is_file());

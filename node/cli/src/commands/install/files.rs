@@ -4,6 +4,7 @@ use super::Layout;
 use super::disk::{self, at};
 use super::source::{NamedPath, Source, with_path};
 use super::user::{Access, User};
+use crate::commands::data_dir::read_settings;
 use holm_runtime::config::setup::{CONFIG, create_private_directory, parent_directory};
 use rustix::process::geteuid;
 use std::collections::BTreeMap;
@@ -104,6 +105,12 @@ impl<'a> Files<'a> {
         if file.key == "topology" && self.can_share_topology(file, user)? {
             return self.add_named(file, &file.value);
         }
+        if file.value == Path::new(SHARED_TOPOLOGY) {
+            self.report += &format!(
+                "{} differs, so this member gets its own topology file; update that one too\n",
+                self.shared_topology().display()
+            );
+        }
 
         // Another program may renew such a file, and a copy would miss that.
         if file.value.is_absolute() && !disk::is_within(&file.path, &self.layout.source) {
@@ -113,7 +120,9 @@ impl<'a> Files<'a> {
                 self.named.insert(key, file.path.clone());
                 return Ok(());
             };
-            self.report += &format!("{key} now names a copy, because {obstacle}\n");
+            self.report += &format!(
+                "{key} now names a copy, because {obstacle}; renew the copy from now on\n"
+            );
         }
 
         let mut name = file.path.file_name().unwrap_or_default().to_string_lossy().into_owned();
@@ -157,6 +166,17 @@ impl<'a> Files<'a> {
         let mut files = copies.chain([(&config_path, config.as_bytes())]);
         let conflict =
             files.find(|(path, bytes)| path.symlink_metadata().is_ok() && !has_bytes(path, bytes));
+
+        // A second installation of one member would start empty, with the same key.
+        let is_repetition = |path: &PathBuf| *path == self.layout.target && conflict.is_none();
+        if let Some(installed) = self.find_installation().filter(|path| !is_repetition(path)) {
+            let installed = installed.display();
+            return Err(format!(
+                "this member is already installed in {installed}; make your changes there, and \
+                 run `holm install {installed}`"
+            ));
+        }
+
         let Some((path, _)) = conflict else { return Ok(()) };
 
         // Without a configuration, no member depends on the file.
@@ -170,6 +190,19 @@ impl<'a> Files<'a> {
             path.display(),
             self.layout.source.display()
         ))
+    }
+
+    /// Returns the directory in which a member with this one's cluster, id and key is installed.
+    fn find_installation(&self) -> Option<PathBuf> {
+        let identity = |directory: &Path| {
+            let settings = read_settings(&directory.join(CONFIG), directory).ok()?;
+            let key = Zeroizing::new(fs::read(settings.key?).ok()?);
+            Some((settings.cluster, settings.node, key))
+        };
+
+        let own = identity(&self.layout.source)?;
+        let installed = disk::list(parent_directory(&self.layout.target)).ok()?;
+        installed.into_iter().find(|directory| identity(directory).as_ref() == Some(&own))
     }
 
     /// Writes the copies that don't exist yet.
