@@ -91,7 +91,7 @@ async fn recovered_member_readmits_wiped_member() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn manual_steps_after_recovery_succeed_although_automatic() {
+async fn recovery_promotes_witness_last_and_accepts_manual_promotions() {
     let mut cluster = Cluster::<Counter>::new(3).with_witness(3).started().await;
     cluster.stop(1..=3).await;
     cluster.plan_recovery(1, &[1, 2, 3]).await.unwrap().execute().await.unwrap();
@@ -99,16 +99,20 @@ async fn manual_steps_after_recovery_succeed_although_automatic() {
     cluster.wipe(3);
     cluster.open_all().await;
 
+    // The witness must not become essential to the only data member.
+    holm_runtime::testing::readmit(&cluster[1], 3).await;
+    wait_for_status(&cluster[3], |status| status.formed).await;
+    tokio::time::sleep(holm_runtime::testing::TIMEOUT).await;
+    let witness = cluster[1].members().await.unwrap().members.pop().unwrap();
+    assert_eq!(witness.standing, holm::members::MemberRole::Joining);
+
     holm_runtime::testing::readmit(&cluster[1], 2).await;
     let is_voter =
         |member: &holm::members::Member| member.standing == holm::members::MemberRole::Voter;
     wait_until(async || cluster[1].members().await.unwrap().members.iter().all(is_voter)).await;
 
     let index = cluster[1].members().await.unwrap().index;
-    for step in
-        [Change::Readmit { node: 3 }, Change::Promote { node: 2 }, Change::Promote { node: 3 }]
-    {
+    for step in [Change::Promote { node: 2 }, Change::Promote { node: 3 }] {
         assert_eq!(cluster[1].change_members(step, None).await, Ok(holm::Index(index)));
     }
-    assert!(cluster[1].change_members(Change::Readmit { node: 2 }, None).await.is_err());
 }

@@ -44,11 +44,11 @@ const CASES: &[Case] = &[
     Case::Virtual(cause!(two_stopped), &[
         (NoQuorum, "start the other members", &[Start(2), Start(3)]),
     ]),
-    Case::Virtual(cause!(two_machines_lost), &[
+    Case::Virtual(cause!(two_stopped), &[
         (NoQuorum, "if they are permanently lost, see `holm recover --help`", &[Recover(1)]),
-        (Unreachable, "start it", &[Start(2), Start(3)]),
+        (Unreachable, MOVE_3_ASIDE, &[MoveAside(3), Start(3), Replace(3)]),
+        (Unreachable, "move its data_dir aside, start it", &[MoveAside(2), Start(2)]),
         REPLACE_2,
-        REPLACE_3,
     ]),
     Case::Virtual(cause!(two_disks_lost), &[
         (QuorumLost, "see `holm recover --help`", &[Recover(1)]),
@@ -57,6 +57,7 @@ const CASES: &[Case] = &[
     ]),
     Case::Virtual(cause!(site_and_witness_lost), &[
         (QuorumLost, "see `holm recover --help`", &[Recover(1)]),
+        REPLACE_3,
         REPLACE_2,
     ]),
     Case::Virtual(cause!(old_data_after_recovery), &[
@@ -81,6 +82,7 @@ const CASES: &[Case] = &[
     ]),
     Case::Virtual(cause!(other_secret), &[(SecretMismatch, SAME_SECRETS, &[CopySecrets])]),
     Case::Virtual(cause!(unshared_new_secret), &[(SecretMismatch, SAME_SECRETS, &[CopySecrets])]),
+    Case::Virtual(cause!(other_secret_at_endpoint), &[(NoRoute, SAME_SECRETS, &[CopySecrets])]),
     Case::Virtual(cause!(isolated), &[(NoRoute, "check the network and the firewall", &[Heal])]),
     Case::Virtual(cause!(isolated), &[(NotFollowing, "its route to the leader", &[Heal])]),
     Case::Virtual(cause!(link_cut), &[(LinkDown, "check the addresses and the firewall", &[Heal])]),

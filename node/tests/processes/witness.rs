@@ -76,8 +76,8 @@ fn check_refuses_wrong_kind() {
     let topology = cluster.read("topology.toml").replace("witness = true", "");
     let swapped = topology.replace("id = 2\n", "id = 2\nwitness = true\n");
     std::fs::write(cluster.path("topology.toml"), swapped).unwrap();
-    check(2).fails(1, "is a data member of the cluster");
-    check(3).fails(1, "is the cluster's witness");
+    check(2).fails(2, "is a data member of the cluster");
+    check(3).fails(2, "is the cluster's witness");
     std::fs::write(cluster.data_of(1).join("witness"), "").unwrap();
     check(1).fails(1, "belongs to a witness");
 }

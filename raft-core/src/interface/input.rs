@@ -234,4 +234,7 @@ pub enum Input {
     /// For the simulators: lets the election timer expire now.
     #[doc(hidden)]
     Campaign,
+    /// Sets the joining members that a leader does not promote yet, although they have caught up.
+    #[doc(hidden)]
+    PostponePromotions(Vec<NodeId>),
 }

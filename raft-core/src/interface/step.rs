@@ -90,6 +90,7 @@ impl Raft {
             Input::SuspendPriorities { leader } => self.on_leader_chosen(leader),
 
             // Settings.
+            Input::PostponePromotions(nodes) => self.core.postponed_promotions = nodes,
             Input::ForwardProposals(switch) => self.core.forwarding = switch,
             Input::AdaptToLinks(switch) => self.core.timeouts.set_adaptation(switch),
             Input::SetPriority(priority) => self.core.preference.set_priority(priority),
@@ -113,6 +114,7 @@ const fn may_cause_appends(input: &Input) -> bool {
                 | Input::MatchIndex { .. }
                 | Input::SnapshotHeldBack { .. }
                 | Input::ForwardProposals(_)
+                | Input::PostponePromotions(_)
                 | Input::SetElectionTimeout { .. }
                 | Input::SuspendPriorities { .. }
         )

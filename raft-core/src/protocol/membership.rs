@@ -10,7 +10,7 @@ use crate::protocol::progress::Progress;
 use crate::protocol::raft::{Core, Raft, Role};
 use crate::protocol::replication::Leader;
 use crate::vocabulary::{
-    ChangeError, Configuration, Entry, EntryId, EntryKind, Index, Leave, LogTime, MemberId,
+    ChangeError, Configuration, Entry, EntryId, EntryKind, Index, Leave, LogTime, Member, MemberId,
     MemberRole, SnapshotMeta, Step, Term,
 };
 use alloc::vec;
@@ -224,10 +224,8 @@ impl Raft {
         }
 
         let current = self.core.configuration();
-        let caught_up = current
-            .members()
-            .find(|(member, role)| *role == MemberRole::Joining && self.has_caught_up(member.id));
-        if let Some((member, _)) = caught_up
+        let caught_up = self.promotion_candidates().find(|member| self.has_caught_up(member.id));
+        if let Some(member) = caught_up
             && let Ok(next) = current.change(&[Step::Voter(member.clone())], Leave::Automatic)
         {
             self.append_configuration(&next);
@@ -242,10 +240,16 @@ impl Raft {
             self.has_caught_up(member) || progress.is_some_and(|it| core.ends_catch_up_round(it))
         };
 
-        let mut members = core.configuration().members();
-        let is_due =
-            members.any(|(member, role)| *role == MemberRole::Joining && may_be_ready(member.id));
+        let is_due = self.promotion_candidates().any(|member| may_be_ready(member.id));
         if is_due && self.check_can_change().is_ok() { NEXT_TICK } else { NO_DEADLINE }
+    }
+
+    /// Iterates over the joining members whose promotion is not postponed.
+    fn promotion_candidates(&self) -> impl Iterator<Item = &Member> {
+        let members = self.core.configuration().members();
+        let joining = members.filter(|(_, role)| *role == MemberRole::Joining);
+        let joining = joining.map(|(member, _)| member);
+        joining.filter(|member| !self.core.postponed_promotions.contains(&member.id.node))
     }
 
     /// Whether `member` is a follower of this leader, has caught up, and can store more entries.

@@ -22,10 +22,11 @@ use crate::protocol::weights::Weights;
 use crate::protocol::writes::Writes;
 use crate::vocabulary::{
     Ballot, Body, Config, ConfigError, Dropped, EntryId, HardState, LogStart, MemberId, Message,
-    Outbound, Restored, Round, Switch, Term, Withdrawal, WriteNumber,
+    NodeId, Outbound, Restored, Round, Switch, Term, Withdrawal, WriteNumber,
 };
 use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
+use alloc::vec::Vec;
 
 /// One member of a Raft cluster, as a deterministic state machine over [`Input`]s.
 ///
@@ -62,6 +63,8 @@ pub(crate) struct Core {
     pub(crate) log: Log,
     pub(crate) weights: Weights,
     pub(crate) membership: Membership,
+    /// The joining members whose automatic promotion the driver has postponed.
+    pub(crate) postponed_promotions: Vec<NodeId>,
     /// The snapshot that this member is receiving.
     pub(crate) snapshot_receiver: Option<Box<SnapshotReceiver>>,
     /// The last chunk issued to the driver, until the driver has reported on that chunk.
@@ -143,6 +146,7 @@ impl Raft {
             forwarding: Switch::On,
             forwarded: Forwarded::default(),
             dedup: None,
+            postponed_promotions: Vec::new(),
             lease: Lease::default(),
             promise: None,
             peers: Peers::default(),

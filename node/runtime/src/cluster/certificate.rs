@@ -1,6 +1,11 @@
 //! [`CertificateStatus`]: what a member reports about the certificates of its HTTP API.
 
 use serde::{Deserialize, Serialize};
+use std::time::Duration;
+
+/// The start of 2027, when the previous release appeared. A wall clock with an earlier time is
+/// wrong.
+pub const PLAUSIBLE_FROM: Duration = Duration::from_secs(1_798_761_600);
 
 /// The number of certificates that a member reports to a peer. A file of CAs may have hundreds.
 pub(crate) const REPORTED_CERTIFICATES_MAX: usize = 16;

@@ -109,8 +109,8 @@ pub enum Error {
     },
     /// A backup could not be written. The backup is incomplete.
     Write(String),
-    /// The member's disk is full, so it accepts no proposals, and can't store the entries that a
-    /// read needs. The request had no effect.
+    /// The member's disk is full, so it accepts no proposals. It can't store the entries that a
+    /// read needs either. The request had no effect.
     DiskFull,
     /// The command would grow the built-in store beyond its
     /// [size limit](crate::NodeBuilder::store_bytes_max). The command had no effect.

@@ -107,6 +107,12 @@ pub(crate) fn public_epoch(epoch: Epoch) -> u64 {
     if recovery_count(epoch) == 0 { 0 } else { epoch.0 }
 }
 
+/// Returns the incarnation that a recovery into `epoch` gives each lost member. No storage has it,
+/// and it shows that the member awaits its readmission.
+pub(crate) const fn placeholder_incarnation(epoch: Epoch) -> raft::Incarnation {
+    raft::Incarnation(epoch.0)
+}
+
 /// The error of decoding a `MemberInfo`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum MemberInfoError {
@@ -157,6 +163,11 @@ impl Default for MemberInfo {
 }
 
 impl MemberInfo {
+    /// Whether the member stores writes on a disk. The witness receives none.
+    pub(crate) fn stores_writes(&self) -> bool {
+        self.storage == StorageKind::Disk && !self.is_witness()
+    }
+
     /// Encodes the info as a format byte, the little-endian cluster epoch unless it is 0, and the
     /// other fields in postcard. Postcard omits the epoch, because that field is `#[serde(skip)]`.
     pub(crate) fn encode(&self) -> Bytes {

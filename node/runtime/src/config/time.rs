@@ -1,5 +1,6 @@
 //! Overflow-free conversions of durations into deadlines and milliseconds.
 
+pub use crate::cluster::certificate::PLAUSIBLE_FROM;
 pub(crate) use holm_state::time::millis;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -15,7 +16,3 @@ pub(crate) fn deadline_after(duration: Duration) -> Instant {
 pub(crate) fn saturating_add(time: Instant, duration: Duration) -> Instant {
     time + duration.min(WAIT_MAX)
 }
-
-/// The start of 2027, when the previous release appeared. A wall clock with an earlier time is
-/// wrong.
-pub const PLAUSIBLE_FROM: Duration = Duration::from_secs(1_798_761_600);

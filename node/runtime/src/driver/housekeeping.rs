@@ -12,7 +12,7 @@ use super::context::schedule::RateLimit;
 use super::idle_ticks::IdleTicks;
 use super::lifecycle::phases::InputKind;
 use super::open;
-use super::requests::membership::readmit_restarted_members;
+use super::requests::membership::{postpone_diskless_promotions, readmit_restarted_members};
 use crate::config::stop::Stop;
 use crate::config::time::millis;
 use holm_raft_core::{Input, MemberId, MemberRole, WitnessStatus};
@@ -149,6 +149,9 @@ impl Driver {
         let now = self.cx.env.clock.now();
         self.machine.snapshots.defer_queued_chunk_retries(&mut self.cx);
         self.peers.links.measure(&mut self.cx);
+        if self.cx.is_leader() {
+            postpone_diskless_promotions(&mut self.cx);
+        }
         self.cx.raft.step(Input::Tick { now });
 
         if is_housekeeping_due { self.keep_house(now) } else { Ok(()) }

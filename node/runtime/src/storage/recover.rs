@@ -6,7 +6,7 @@
 //!
 //! The recovery replaces the log with a snapshot at a much higher index and term, and
 //! writes a report file into the data directory. The snapshot's configuration gives the cluster a
-//! new epoch, a number that must match in every handshake, and assigns random incarnations to the
+//! new epoch, a number that must match in every handshake, and assigns new incarnations to the
 //! other members. A member that returns with its old storage is therefore refused. That member must
 //! restart with empty storage and be readmitted ([`Readmit`](crate::members::Change)).
 
@@ -15,8 +15,9 @@ mod survey;
 use super::alarm::Alarm;
 use super::member_files::MemberFiles;
 use super::record_file::remove_if_present;
-use crate::cluster::member_info::{MemberInfo, epoch_of, mark_witness, next_epoch};
-use crate::cluster::members::StorageKind;
+use crate::cluster::member_info::{
+    MemberInfo, epoch_of, mark_witness, next_epoch, placeholder_incarnation,
+};
 use crate::config::environment::Environment;
 use crate::config::{Config, VerifyLog};
 use crate::state::replica::epoch_start::EpochStart;
@@ -27,8 +28,8 @@ use crate::storage::open::{
 };
 use crate::storage::{append_and_sync, save_epoch_start};
 use holm_raft_core::{
-    Boot, Configuration, Entry, EntryId, HardState, Incarnation, Index, LogStart, Member, MemberId,
-    MemberRole, Metadata, SnapshotMeta, Term, bug,
+    Boot, Configuration, Entry, EntryId, HardState, Index, LogStart, Member, MemberId, MemberRole,
+    Metadata, SnapshotMeta, Term, bug,
 };
 use holm_transport::Epoch;
 use holm_wal::{Batch, Disk, Error, Options, Salvage, Snapshot, Snapshots, Wal};
@@ -237,8 +238,7 @@ impl Recovery {
 
         // The recovered cluster starts in a new epoch. Members of the old epoch are refused.
         let epoch = next_epoch(epoch_of(&configuration), env.entropy.draw());
-        let recovered =
-            recovered_configuration(&configuration, me, epoch, members, || env.entropy.draw());
+        let recovered = recovered_configuration(&configuration, me, epoch, members);
 
         let summary = summarize(&config, &configuration, members, last, voters);
         Ok(Self { env, log, lost, term, end, state, configuration: recovered, me, summary })
@@ -420,14 +420,13 @@ fn write_report(disk: &dyn Disk, name: &str, report: &[u8]) -> io::Result<()> {
 
 /// Builds the configuration after a recovery, which keeps only the nodes in `members` and stamps
 /// them with the cluster's new `epoch`. The member `me` is the only voter. The other kept members
-/// get random incarnations (storage ids), so that their old storage is refused. Former voters are
+/// get a placeholder as incarnation, so that their old storage is refused. Former voters are
 /// promoted once they are readmitted and have caught up.
 fn recovered_configuration(
     configuration: &Configuration,
     me: MemberId,
     epoch: Epoch,
     members: &[u64],
-    mut next_random: impl FnMut() -> u64,
 ) -> Configuration {
     let voters = returning_voters(configuration, members);
     let kept = configuration.members().filter(|(member, _)| members.contains(&member.id.node.0));
@@ -442,7 +441,7 @@ fn recovered_configuration(
 
         bug!(RecoveryKeepsIncarnations =>
             return (Member { id: member.id, info }, MemberRole::Learner));
-        let placeholder = MemberId::new(node, Incarnation(next_random()));
+        let placeholder = MemberId::new(node, placeholder_incarnation(epoch));
         let role = if voters.contains(&node.0) { MemberRole::Joining } else { MemberRole::Learner };
         (Member { id: placeholder, info }, role)
     })))
@@ -460,7 +459,7 @@ fn returning_voters(configuration: &Configuration, kept: &[u64]) -> Vec<u64> {
         let info = MemberInfo::decode(&member.info).unwrap_or_default();
         if !kept.contains(&node) {
             drops_voter = true;
-        } else if info.storage == StorageKind::Disk && !info.is_witness() {
+        } else if info.stores_writes() {
             on_disk.push(node);
         } else {
             diskless.push(node);
@@ -597,6 +596,8 @@ fn final_state(snapshot: Option<Snapshot>, mut entries: Vec<Entry>) -> (LogStart
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::cluster::members::StorageKind;
+    use holm_raft_core::Incarnation;
     use holm_raft_core::NodeId;
     use std::collections::BTreeSet;
 
@@ -635,16 +636,12 @@ mod tests {
     #[test]
     fn recovered_config_has_single_voter() {
         let five = Configuration::new([1, 2, 3, 4, 5].map(member));
-        let mut counter = 0;
-        let next = recovered_configuration(&five, id(2), Epoch(5), &[2, 3], || {
-            counter += 1;
-            counter
-        });
+        let next = recovered_configuration(&five, id(2), Epoch(5), &[2, 3]);
         assert_eq!(epoch_of(&next), Epoch(5));
         assert!(next.is_voter(id(2)));
         assert_eq!(next.members().len(), 2);
         assert_eq!(next.role(id(3)), None);
-        let placeholder = MemberId::new(NodeId(3), Incarnation(1));
+        let placeholder = MemberId::new(NodeId(3), Incarnation(5));
         assert_eq!(next.role(placeholder), Some(MemberRole::Joining));
     }
 

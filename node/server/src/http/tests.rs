@@ -392,10 +392,13 @@ async fn leaderless_requests_honour_timeout() {
         ("PUT", format!("/v1/claims/k?token={token}")),
         ("DELETE", format!("/v1/claims/k?token={token}")),
     ] {
+        let started_at = tokio::time::Instant::now();
         let response = send(&router, method, &format!("{uri}&timeout_ms=51"), "").await;
+        let waited = started_at.elapsed();
+
         let detail = response.json()["detail"].to_string();
-        if response.status != 503 || !detail.contains("within 51ms") {
-            failures.push(format!("{method} {uri}: {detail}"));
+        if response.status != 503 || !detail.contains("no leader") || waited.as_millis() > 52 {
+            failures.push(format!("{method} {uri}: {detail} after {waited:?}"));
         }
     }
     assert!(failures.is_empty(), "{}", failures.join("\n"));

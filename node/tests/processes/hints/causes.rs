@@ -66,10 +66,6 @@ pub(super) async fn two_stopped() -> Nodes {
     after(three(), &[Action::Stop(2), Action::Stop(3)]).await
 }
 
-pub(super) async fn two_machines_lost() -> Nodes {
-    after(three(), &[Action::MoveAside(2), Action::MoveAside(3)]).await
-}
-
 pub(super) async fn one_disk_lost() -> Nodes {
     after(three(), &[Action::MoveAside(3), Action::Start(3)]).await
 }
@@ -181,6 +177,12 @@ pub(super) async fn other_secret() -> Nodes {
         *ring = KeyRing::from_secret(new_secret());
     });
     nodes.hidden = Some(builder.open(Store::default()).await.unwrap());
+    nodes
+}
+
+pub(super) async fn other_secret_at_endpoint() -> Nodes {
+    let mut nodes = other_secret().await;
+    nodes.endpoints.insert(3, nodes.hidden.take().unwrap());
     nodes
 }
 

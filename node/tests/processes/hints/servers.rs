@@ -53,7 +53,7 @@ impl Servers {
     /// Returns the JSON output of a command, if it succeeds.
     fn ask(&self, command: &str) -> Option<Value> {
         let mut holm = self.cluster.holm(1, &format!("{command} -o json {}", self.flags));
-        let outcome = holm.env("HOLM_TOKEN", &*self.token.reveal()).run();
+        let outcome = holm.env("HOLM_TOKEN", self.token.reveal()).run();
         (outcome.code == 0).then(|| serde_json::from_str(&outcome.stdout).unwrap())
     }
 

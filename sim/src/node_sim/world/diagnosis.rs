@@ -126,7 +126,7 @@ impl DiagnosisChecker {
         claims
     }
 
-    /// Returns the fact that contradicts `problem`, if any, and the time in which reports follow it.
+    /// Returns any fact that contradicts `problem`, and the time in which reports follow it.
     fn contradict(&self, problem: &Problem, truth: &Truth<'_>) -> Option<(Duration, &'static str)> {
         use ProblemCode::*;
 

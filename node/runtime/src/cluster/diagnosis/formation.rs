@@ -1,10 +1,12 @@
 //! Finds members that are not one cluster: they have formed several, or none, or have lost the
 //! storage of a quorum.
 
-use super::{Cluster, Problem, ProblemCode, Severity, name_members};
+use super::{Cluster, Problem, ProblemCode, Severity, name_members, recovered_epoch};
 use crate::cluster::description::{SPLIT_HINT, describe_split, distinct_clusters};
+use crate::cluster::member_info::placeholder_incarnation;
 use crate::cluster::status::{Role, Status};
 use holm_raft_core::bug;
+use holm_transport::Epoch;
 
 impl Cluster<'_> {
     /// Reports the separate clusters that members have found, or to which the endpoints belong.
@@ -70,6 +72,14 @@ impl Cluster<'_> {
         bug!(AdmittedMemberCalledLost => return false);
         bug!(LostMemberCalledAdmitted => return true);
         self.reports[&self.latest.node].incarnations.get(&status.node) == Some(&status.incarnation)
+    }
+
+    /// Returns whether a recovery has left the member `id` out, until it is readmitted.
+    pub(super) fn awaits_readmission(&self, id: u64) -> bool {
+        let epoch = recovered_epoch(self.latest).and_then(|hex| u64::from_str_radix(hex, 16).ok());
+        let placeholder = epoch.map(|epoch| placeholder_incarnation(Epoch(epoch)));
+        let configured = self.reports[&self.latest.node].incarnations.get(&id);
+        configured.zip(placeholder).is_some_and(|(own, placeholder)| own.0 == placeholder.0)
     }
 
     /// Reports that no quorum is possible, even if all other members are started.

@@ -39,13 +39,20 @@ impl<'a> Cluster<'a> {
         problems
     }
 
-    /// A member with empty storage accepts only the members of its topology file.
+    /// Blames the network only if no member knows another cause.
     fn missing_route_hint(&self, id: u64, peers: &[u64]) -> String {
+        let pairs = || peers.iter().flat_map(|&other| [(id, other), (other, id)]);
+        if let Some(problem) =
+            pairs().find_map(|(one, other)| self.find_handshake_error(one, other))
+        {
+            return format!("{}; {}", problem.description, problem.hint);
+        }
+
+        // A member with empty storage accepts only the members of its topology file.
         let lacks = |member: u64, other: u64| {
             self.statuses.get(&member).is_some_and(|own| !own.formed && peer(own, other).is_none())
         };
-        let mut pairs = peers.iter().flat_map(|&other| [(id, other), (other, id)]);
-        match pairs.find(|&(member, other)| lacks(member, other)) {
+        match pairs().find(|&(member, other)| lacks(member, other)) {
             Some((member, _)) => {
                 format!("run `holm topology --update FILE` for member {member}, and restart it")
             }
@@ -104,17 +111,21 @@ impl<'a> Cluster<'a> {
             return None;
         }
 
-        self.statuses.iter().find_map(|(&refuser, status)| {
-            match self.reports[&refuser].cause(id)? {
-                ErrorCause::OtherSecret => Some(unknown_secret(id, &[refuser])),
-                ErrorCause::Handshake => {
-                    let error = last_error(status, id)?;
-                    let text = format!("member {refuser} can't connect with member {id}: {error}");
-                    Some(Severity::Persistent.reported(ProblemCode::Refused, &text).at(id))
-                }
-                _ => None,
+        self.statuses.keys().find_map(|refuser| self.find_handshake_error(*refuser, id))
+    }
+
+    /// Reports why the handshakes of `refuser` with the member `id` fail, if it knows.
+    fn find_handshake_error(&self, refuser: u64, id: u64) -> Option<Problem> {
+        let report = self.reports.get(&refuser)?;
+        match report.cause(id)? {
+            ErrorCause::OtherSecret => Some(unknown_secret(id, &[refuser])),
+            ErrorCause::Handshake => {
+                let error = last_error(&report.status, id)?;
+                let text = format!("member {refuser} can't connect with member {id}: {error}");
+                Some(Severity::Persistent.reported(ProblemCode::Refused, &text).at(id))
             }
-        })
+            _ => None,
+        }
     }
 }
 

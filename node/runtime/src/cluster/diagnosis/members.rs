@@ -5,14 +5,14 @@ use super::deliveries;
 use super::{Cluster, Problem, ProblemCode, Severity, has_route, last_error, recovered_epoch};
 use crate::cluster::error_cause::ErrorCause;
 use crate::cluster::report::Counters;
-use crate::cluster::status::{MemberStatus, Role, Status};
+use crate::cluster::status::{DiskState, MemberStatus, Role, Status};
 
 /// The number of entries by which a member that makes progress may be behind the leader.
 const LAG_ENTRIES_MAX: u64 = 10_000;
 
 /// The remedy for a member whose data is in several directories.
 pub const DUPLICATE_DATA_HINT: &str = "move the unused directory aside, and restart the member; to \
-     use that place, stop the member first, and then move its current directory there";
+     use that place, stop the member first, and then rename its current directory to that path";
 
 /// Describes the member `id`, whose data is in the directory `used`, and also in `others`.
 pub fn describe_duplicate_data(id: u64, used: &str, others: &[String]) -> String {
@@ -117,11 +117,18 @@ impl Cluster<'_> {
         // While a route exists, the last error belongs to an earlier connection.
         let link_error = member.last_error.as_ref().filter(|_| !has_route(self.latest, id));
         let error = link_error.or(call_error).map_or("it is not connected", String::as_str);
+
+        // On their old data, such members would form a separate cluster.
+        let hint = if self.awaits_readmission(id) {
+            format!("never start it on its data from before the recovery; {}", replace_hint(id))
+        } else {
+            "start it, or check its log output, its address and the network".into()
+        };
         Some(Severity::Persistent.problem_at(
             id,
             ProblemCode::Unreachable,
             format!("member {id} is unreachable: {error}"),
-            "start it, or check its log output, its address and the network",
+            hint,
         ))
     }
 
@@ -192,6 +199,11 @@ impl Cluster<'_> {
     fn find_lag(&self, status: &Status) -> Option<Problem> {
         // Without a leader, there is no commit index to compare with.
         self.latest.leader?;
+
+        // A full disk is the cause, and has a problem of its own.
+        if status.disk.state == DiskState::Full {
+            return None;
+        }
 
         let id = status.node;
         let lag = self.latest.commit.saturating_sub(status.applied);

@@ -209,7 +209,6 @@ impl Reporter {
             report.writes = Some(writes);
             report.witness = witness;
             report.situation = situation;
-            report.incarnations = incarnations(cx);
         });
         self.published_at_ms = cx.uptime_ms();
     }
@@ -254,6 +253,7 @@ impl Reporter {
         let configuration = cx.raft.configuration();
         if self.configuration != *configuration {
             self.monitor.on_new_configuration(cx);
+            cx.report.write().incarnations = incarnations(cx);
             let infos = configuration.members().map(|(member, _)| MemberInfo::decode(&member.info));
             self.configuration = configuration.clone();
             self.member_infos = infos.map(Result::unwrap_or_default).collect();

@@ -6,7 +6,7 @@
 use super::rpc::{CallId, Rpc, RpcCaller, respond_to_call};
 use crate::cluster::control::{Call, CallNumber, RpcResponse};
 use crate::cluster::fault_tolerance::Layout;
-use crate::cluster::member_info::{MemberInfo, epoch_of, recovery_count};
+use crate::cluster::member_info::{MemberInfo, epoch_of, placeholder_incarnation, recovery_count};
 use crate::cluster::members::{
     Attempt, Change, LeaderRequest, LeaderResponse, Promotion, Refusal, Risk, StorageKind,
 };
@@ -213,7 +213,9 @@ pub(crate) fn readmit_restarted_members(cx: &mut Context) {
     let restarted = current.members().find(|(member, role)| {
         let info = MemberInfo::decode(&member.info);
         let is_in_memory = info.is_ok_and(|info| info.storage == StorageKind::Memory);
-        let is_new_witness = *role == MemberRole::Joining && current.is_witness(member.id);
+        let is_new_witness = *role == MemberRole::Joining
+            && current.is_witness(member.id)
+            && member.id.incarnation != placeholder_incarnation(epoch_of(current));
         (is_in_memory || is_new_witness)
             && member.id != cx.me
             && connected_replacement(cx, member.id).is_some()
@@ -240,6 +242,28 @@ pub(crate) fn readmit_restarted_members(cx: &mut Context) {
         let expected = Some(config_index);
         cx.raft.step(Input::Change { number, expected, steps, leave: Leave::Automatic });
     }
+}
+
+/// On the leader, keeps the witness and members in memory from voting beside a single disk, while
+/// another disk is on its way, as after a recovery. Their restart would cost the quorum.
+pub(crate) fn postpone_diskless_promotions(cx: &mut Context) {
+    let current = cx.raft.configuration();
+    let with_role = |wanted: MemberRole| {
+        current.members().filter(move |(_, role)| *role == wanted).map(|(member, _)| member)
+    };
+    if with_role(MemberRole::Joining).next().is_none() {
+        return;
+    }
+
+    let has_disk = |member: &&raft::Member| {
+        MemberInfo::decode(&member.info).is_ok_and(|info| info.stores_writes())
+    };
+    let awaits_disk = current.voters().filter(has_disk).count() == 1
+        && with_role(MemberRole::Joining).any(|member| has_disk(&member));
+
+    let postponed = with_role(MemberRole::Joining).filter(|it| awaits_disk && !has_disk(it));
+    let postponed = postponed.map(|member| member.id.node).collect();
+    cx.raft.step(Input::PostponePromotions(postponed));
 }
 
 /// Starts a leadership transfer to the voter `to`, or to the preferred up-to-date voter if
@@ -302,7 +326,7 @@ fn plan_change(
         && (current.is_joint() || is_already_applied(cx, change, current));
     if is_started
         || repeats_witness_replacement(cx, change, current)
-        || repeats_recovery_step(cx, change, current)
+        || repeats_recovery_step(change, current)
     {
         return Ok(if is_committed && !current.is_joint() {
             ChangePlan::Done(config_index)
@@ -363,18 +387,12 @@ fn repeats_witness_replacement(cx: &Context, change: &Change, current: &Configur
         && (witness == new.id() || connected_replacement(cx, witness).is_none())
 }
 
-/// Whether the change is a step after a recovery that the leader has already taken by itself. Up to
-/// 0.1.5, the operator took these steps, so scripts expect them to succeed.
-fn repeats_recovery_step(cx: &Context, change: &Change, current: &Configuration) -> bool {
-    let Some(member) = current.member(NodeId(change.node())) else { return false };
-    let is_connected = || cx.transport.peers().iter().any(|peer| peer.member == Some(member.id));
-
-    let is_done = match change {
-        Change::Promote { .. } => current.role(member.id) == Some(MemberRole::Voter),
-        Change::Readmit { .. } => current.is_witness(member.id) && is_connected(),
-        _ => false,
-    };
-    is_done && recovery_count(epoch_of(current)) > 0
+/// Whether the change promotes a voter of a recovered cluster. Up to 0.1.5, a recovery ended with
+/// that step, so scripts expect it to succeed although the leader has taken it by itself.
+fn repeats_recovery_step(change: &Change, current: &Configuration) -> bool {
+    let Change::Promote { node } = *change else { return false };
+    let role = current.member(NodeId(node)).and_then(|member| current.role(member.id));
+    role == Some(MemberRole::Voter) && recovery_count(epoch_of(current)) > 0
 }
 
 /// Translates a membership change into the steps that the Raft core applies to the
