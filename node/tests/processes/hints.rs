@@ -73,7 +73,7 @@ const CASES: &[Case] = &[
         (Diverged, MOVE_3_ASIDE, &[MoveAside(3), Start(3), Replace(3)]),
     ]),
     Case::Virtual(cause!(failed_sync), &[(Stopped, "fix the cause and restart it", &[Start(3)])]),
-    Case::Virtual(cause!(stranger), &[(NotMember, "or stop it", &[Stop(4)])]),
+    Case::Virtual(cause!(non_member), &[(NotMember, "or stop it", &[Stop(4)])]),
     Case::Virtual(cause!(copy_runs), &[
         (RunsTwice, "stop one of the two processes permanently", &[StopCopy]),
     ]),

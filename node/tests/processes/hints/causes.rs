@@ -140,7 +140,7 @@ pub(super) async fn failed_sync() -> Nodes {
     nodes
 }
 
-pub(super) async fn stranger() -> Nodes {
+pub(super) async fn non_member() -> Nodes {
     let mut nodes = healthy(three()).await;
     nodes.cluster.add_machine(4, Medium::Simulated);
     nodes.start(4).await;

@@ -114,9 +114,13 @@ pub(crate) fn record_committed(member: u64, entry: &Entry) {
 }
 
 /// Records a committed configuration, unless one is known. That of a restore is in no entry.
-pub(crate) fn record_first_configuration(index: Index, configuration: &Configuration) {
+pub(crate) fn record_first_configuration(
+    index: Index,
+    configuration: &Configuration,
+    commit: Index,
+) {
     SystemModel::with(|model| {
-        if model.configurations.is_empty() && !configuration.is_empty() {
+        if model.configurations.is_empty() && index <= commit && !configuration.is_empty() {
             model.configurations.insert(index, configuration.clone());
         }
     });

@@ -13,7 +13,7 @@ use crate::node_sim::context::{cluster, configurations};
 use crate::node_sim::workloads::store;
 use crate::node_sim::world::{separate, slow_disk};
 use holm_raft_core::probe::{Periodic, Probe};
-use holm_raft_core::{Body, Entry, Input};
+use holm_raft_core::{Body, Configuration, Entry, Index, Input};
 
 const RELAY_SESSIONS: &str = "sessions through others";
 
@@ -37,11 +37,7 @@ pub(super) fn observe(probe: Probe<'_>) {
         }
         Probe::Received(message) => cluster::record_received(message),
         Probe::Iteration { member, status, applied, newest: (index, configuration) } => {
-            configurations::record_latest(member.node.0, index, configuration);
-            configurations::record_commit(member.node.0, status.committed.0);
-            if index <= status.committed {
-                system_model::record_first_configuration(index, configuration);
-            }
+            record_configuration(member.node.0, index, configuration, status.committed);
             log_time::record_iteration(member.node.0, status, applied);
             cluster::record_iteration(member, status, applied);
             if status.role == "leader" {
@@ -132,4 +128,11 @@ fn record_activity(probe: Probe<'_>) {
         _ => return,
     };
     activity::record(current_member(), activity);
+}
+
+/// Records a member's newest configuration, which is at `index`, and its commit index.
+fn record_configuration(node: u64, index: Index, configuration: &Configuration, commit: Index) {
+    configurations::record_latest(node, index, configuration);
+    configurations::record_commit(node, commit.0);
+    system_model::record_first_configuration(index, configuration, commit);
 }

@@ -183,7 +183,7 @@ impl<'a> Data<'a> {
             return Ok(format!("{} is read-only, and keeps its data_dir\n", config.display()));
         }
 
-        // Whoever ran the member before must still be able to read the file.
+        // The user that ran the member before must still be able to read the file.
         let old = config.metadata().or_else(|_| config.with_file_name(MOVING_CONFIG).metadata());
         let old = old.map_err(at(&config))?;
         let file = disk::write_pending(&config, self.adapt(&self.source.text).as_bytes())?;

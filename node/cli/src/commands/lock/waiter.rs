@@ -193,7 +193,7 @@ impl<'a> Waiter<'a> {
             pause(moved_at).await;
 
             // The list only shrinks, so that members with different states behind a load balancer
-            // can't restart the time for ever.
+            // can't restart the time forever.
             let listed = self.queue.list_ahead().await?;
             let previous_count = ahead.len();
             ahead.retain(|place| listed.iter().any(|other| other.token == place.token));
