@@ -6,6 +6,7 @@
 use crate::common::excuse::Excuse;
 
 use crate::common::schedule::Mode;
+use crate::node_sim::checkers::log_time;
 use crate::node_sim::checkers::reachability::Reachability;
 use crate::node_sim::context::conditions::is_witness;
 use crate::node_sim::context::configurations::Configuration;
@@ -272,8 +273,18 @@ impl Nemesis {
         voters.retain(|node| survivors.contains(node));
         // With equal logs, a data voter ranks above the witness, which can't lead.
         let rank = |node: &&u64| (cluster::last_entry(**node), !is_witness(**node));
-        let has_candidate =
-            || voters.iter().max_by_key(rank).is_some_and(|node| !is_witness(*node));
+
+        // The power cut that follows would cost a running member its unsynced entries.
+        let has_witness = voters.iter().any(|node| is_witness(*node));
+        let commit = log_time::last_index();
+        let keeps_log = |node: u64| {
+            !has_witness
+                || cluster::last_entry(node).is_none()
+                || cluster::was_durable(node, commit)
+        };
+
+        let is_candidate = |node: &u64| !is_witness(*node) && keeps_log(*node);
+        let has_candidate = || voters.iter().max_by_key(rank).is_some_and(is_candidate);
         wait_until(self.recovery_timeout(), POLL_INTERVAL, has_candidate).await;
     }
 
