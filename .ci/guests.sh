@@ -46,7 +46,8 @@ create-disk() {
     rm -f "disk$1" "var$1"
     : >system/etc/fstab
     if [ "$1" = $separate_var ]; then
-        echo 'LABEL=var /var ext4 defaults 0 0' >system/etc/fstab
+        # Under emulation on a busy host, udev can take minutes to find the disk.
+        echo 'LABEL=var /var ext4 x-systemd.device-timeout=0 0 0' >system/etc/fstab
         mke2fs -q -t ext4 -L var -d system/var/ "var$1" 2G
     fi
     mke2fs -q -t ext4 -d system/ "disk$1" 3G
