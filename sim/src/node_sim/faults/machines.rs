@@ -154,7 +154,7 @@ impl Nemesis {
                 set_sync_time(member.node, Duration::ZERO);
             }
             Action::FillDisk { .. } => {
-                member.disk().set_capacity(0);
+                member.fill_disk();
                 // On a copy-on-write file system, a sync needs space too.
                 let full_syncs = if planned.time.is_multiple_of(2) { ALWAYS_MILLIONTHS } else { 0 };
                 member.disk().set_faults(Faults { full_syncs, ..Faults::default() });

@@ -113,7 +113,7 @@ impl Nemesis {
         // Even the next write into an existing file fails, as on a copy-on-write file system.
         trace_note(|| format!("the disk of member {} is full", member.node));
         count_action("fill-disk");
-        disk.set_capacity(0);
+        member.fill_disk();
         disk.set_faults(Faults { full_syncs: ALWAYS_MILLIONTHS, ..Faults::default() });
         DiskState::Full
     }

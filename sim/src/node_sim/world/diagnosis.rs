@@ -147,6 +147,9 @@ impl DiagnosisChecker {
         let (delay, is_false, fact) = match problem.code {
             EmptyStorage => (self.status_delay, truth.is_admitted(member), "its disk is admitted"),
             Lagging => (self.status_delay, truth.is_lost(member), "it has lost its disk"),
+            DiskFull | DiskLow if !member.was_full.get() => {
+                (Duration::ZERO, true, "its disk was never full")
+            }
             DiskFull | DiskLow => (self.disk_delay, !member.disk().is_faulty(), "it has space"),
             DiskStalled => (self.disk_delay, has_sound_disk, "its disk works"),
             Unreachable => (self.network_delay, truth.is_linked(member), "it runs, and is linked"),

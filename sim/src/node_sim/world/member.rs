@@ -47,6 +47,8 @@ pub(crate) struct Member {
     state: Arc<MemberState>,
     /// Whether a fault currently affects the member's disk.
     pub(crate) disk_busy: Cell<bool>,
+    /// Whether the disk has ever been full.
+    pub(super) was_full: Cell<bool>,
     /// While the database is lost, a member that has a recent one.
     pub(crate) source: Cell<Option<u64>>,
 }
@@ -160,7 +162,14 @@ impl Member {
         let task_state = Arc::clone(&state);
         let main = move || serve(Arc::clone(&task_state));
         let host = Host::start(format!("member {node}"), Arc::clone(&state.host), main);
-        Self { node, host, state, disk_busy: Cell::default(), source: Cell::default() }
+        Self {
+            node,
+            host,
+            state,
+            disk_busy: Cell::default(),
+            was_full: Cell::default(),
+            source: Cell::default(),
+        }
     }
 
     /// The running node, unless the member is the witness, which serves no clients.
@@ -293,6 +302,12 @@ impl Member {
     /// Returns the member's simulated disk.
     pub(crate) fn disk(&self) -> SimDisk {
         self.state.host.disk()
+    }
+
+    /// Leaves no free space on the disk.
+    pub(crate) fn fill_disk(&self) {
+        self.was_full.set(true);
+        self.disk().set_capacity(0);
     }
 
     /// Cuts the machine's power and replaces its disk by an empty one. Pending jobs of the old disk
