@@ -34,6 +34,8 @@ const DIAGNOSES_PER_COLLECTOR: usize = 50;
 const DISK_RETRY_TICKS: u64 = 2 * 100;
 /// An idle member refreshes its status once a second.
 const REFRESH: Duration = Duration::from_secs(1);
+/// The transport's timeouts don't shrink with a schedule's recovery timeout.
+const NETWORK_DELAY_MIN: Duration = Duration::from_secs(10);
 
 /// Remembers since when each false claim has been in every diagnosis.
 pub(super) struct DiagnosisChecker {
@@ -63,6 +65,7 @@ impl DiagnosisChecker {
     pub(super) fn new(plan: &Plan) -> Self {
         let settings = &plan.settings;
         let status_delay = 2 * plan.sample_interval();
+        let recovery_timeout = Duration::from_micros(settings.recovery_timeout);
         let retry = Duration::from_micros(DISK_RETRY_TICKS * settings.tick);
         Self {
             samples: 0,
@@ -71,7 +74,7 @@ impl DiagnosisChecker {
             mode: settings.mode,
             status_delay,
             disk_delay: status_delay + retry + REFRESH,
-            network_delay: Duration::from_micros(settings.recovery_timeout) / 2,
+            network_delay: (recovery_timeout / 2).max(NETWORK_DELAY_MIN),
         }
     }
 
