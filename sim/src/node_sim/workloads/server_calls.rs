@@ -11,7 +11,7 @@ use crate::node_sim::context::findings::{count_event, ensure};
 use crate::node_sim::context::limits;
 use crate::node_sim::world::register::Register;
 use holm_raft_core::limit::Limit;
-use holm_runtime::cluster::error_cause::MemberCause;
+use holm_runtime::cluster::error_cause::{ErrorCause, MemberCause};
 use holm_runtime::handle::NodeInternals;
 use holm_runtime::{Error, Node};
 use std::time::Duration;
@@ -38,8 +38,13 @@ pub(super) async fn check_remote_calls(node: &Node<Register>, other: u64) {
     });
     count_event("remote statuses");
 
-    // During an upgrade, an older `holm status` must reach the same diagnosis from the texts.
-    ensure(response.error_causes == Some(MemberCause::infer_all(status)), REMOTE, || {
+    // During an upgrade, the `holm status` of 0.1.3 must infer from the texts exactly the causes
+    // that it knows. To that release, a failed handshake is an ordinary connection error.
+    let mut causes = response.error_causes.clone();
+    if let Some(causes) = &mut causes {
+        causes.retain(|it| !matches!(it.cause, ErrorCause::OtherSecret | ErrorCause::Handshake));
+    }
+    ensure(causes == Some(MemberCause::infer_all(status)), REMOTE, || {
         format!("the causes in the status of member {other} contradict its errors")
     });
 

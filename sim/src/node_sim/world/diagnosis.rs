@@ -102,7 +102,7 @@ impl DiagnosisChecker {
         };
 
         let claims = self.find_false_claims(&cluster.diagnose(UNIX_EPOCH), &truth);
-        self.report_lasting(claims, collector.node);
+        self.report_persistent(claims, collector.node);
     }
 
     /// Returns what `diagnosis` wrongly says, with the time for which that may be merely outdated.
@@ -170,7 +170,7 @@ impl DiagnosisChecker {
         is_false.then_some((delay, fact))
     }
 
-    fn report_lasting(&mut self, claims: Vec<FalseClaim>, collector: u64) {
+    fn report_persistent(&mut self, claims: Vec<FalseClaim>, collector: u64) {
         let time = Duration::from_micros(now());
         let earlier = std::mem::take(&mut self.false_since);
 

@@ -1,7 +1,7 @@
 //! Waits for the lock of `holm lock`, also through an outage of the cluster.
 //!
 //! A waiter polls a member's local state, which writes nothing, but is stale if that member is cut
-//! off. It therefore gives up only if the quorum has refused its claim, and keeps waiting only
+//! off. It therefore fails only if the quorum has refused its claim, and keeps waiting only
 //! while a quorum confirms the member.
 
 use super::holder::{Lock, POLL_INTERVAL, now};
