@@ -245,26 +245,24 @@ pub mod health {
     //! [`Node::report`](crate::Node::report) for the facts of one member.
 
     #[doc(inline)]
-    pub use holm_runtime::cluster::access::AccessSummary;
+    pub use holm_runtime::health::access::AccessSummary;
     #[doc(inline)]
-    pub use holm_runtime::cluster::certificate::CertificateStatus;
+    pub use holm_runtime::health::certificate::CertificateStatus;
     #[doc(inline)]
-    pub use holm_runtime::cluster::delivery::DeliveryReport;
+    pub use holm_runtime::health::delivery::DeliveryReport;
     #[doc(inline)]
-    pub use holm_runtime::cluster::description::ClusterDescription;
+    pub use holm_runtime::health::description::ClusterDescription;
     #[doc(inline)]
-    pub use holm_runtime::cluster::diagnosis::{
-        Diagnosis, Problem, ProblemCode, Severity, Verdict,
-    };
+    pub use holm_runtime::health::diagnosis::{Diagnosis, Problem, ProblemCode, Severity, Verdict};
     #[doc(inline)]
-    pub use holm_runtime::cluster::disk_space::DiskSpace;
+    pub use holm_runtime::health::disk_space::DiskSpace;
     #[doc(inline)]
-    pub use holm_runtime::cluster::error_cause::{ErrorCause, MemberCause};
-    pub use holm_runtime::cluster::report::{
+    pub use holm_runtime::health::error_cause::{ErrorCause, MemberCause};
+    pub use holm_runtime::health::report::{
         ClusterReport, MemberReport, MemberResponse, StateReport,
     };
     #[doc(inline)]
-    pub use holm_runtime::cluster::write_health::WriteHealth;
+    pub use holm_runtime::health::write_health::WriteHealth;
 }
 
 pub mod events {

@@ -45,7 +45,8 @@ const CRATES: [(&str, &[&str]); 17] = [
 const LAYERS: [(&str, &str); 4] = [
     (
         "node/runtime/src/",
-        "testing fuzzing services rendezvous session handle driver storage state config cluster",
+        "testing fuzzing services rendezvous session handle driver storage state config messages \
+         health cluster",
     ),
     (
         "sim/src/",

@@ -8,9 +8,9 @@ mod proxy;
 pub use crate::compat::cluster::*;
 
 use crate::client::{Client, ClientError, ClientRequest, ClientResponse, Endpoint};
-use holm_runtime::cluster::status::Status;
 use holm_runtime::cluster::topology::{Island, Member, Topology};
 use holm_runtime::config::Start;
+use holm_runtime::health::status::Status;
 use holm_server::setup::{ListenAddresses, Setup};
 pub use ports::free_ports;
 pub use proxy::{Proxy, ProxyMode};

@@ -33,7 +33,7 @@ mod request_dispatch;
 pub(crate) mod requests;
 mod tick_timer;
 
-pub use crate::cluster::control::CallError;
+pub use crate::messages::control::CallError;
 pub(crate) use context::options::{DriverOptions, StartMode, UnknownDatabase};
 pub(crate) use housekeeping::interval_factor;
 pub(crate) use peers::removal_check::non_member_identity;
@@ -45,8 +45,8 @@ pub(crate) use requests::rpc::OUTGOING_CALLS_MAX;
 pub use requests::rpc::{CallId, Cancellation, IncomingCall};
 pub(crate) use requests::rpc::{INCOMING_CALLS_MAX, Service};
 
-use crate::cluster::control::Callers;
 use crate::config::stop::Stop;
+use crate::messages::control::Callers;
 use crate::state::applier::Report;
 use context::{Context, DiskEvent, trace};
 use holm_raft_core::limit::{self, Limit};

@@ -15,6 +15,8 @@ pub mod driver;
 #[cfg(any(test, feature = "fuzzing"))]
 pub mod fuzzing;
 pub mod handle;
+pub mod health;
+mod messages;
 pub mod rendezvous;
 mod services;
 pub mod session;
@@ -27,11 +29,7 @@ pub mod testing;
 use holm_state::mutation;
 
 pub use cluster::error::{Error, Outcome};
-pub use cluster::fault_tolerance::{FaultTolerance, Loss};
 pub use cluster::problem::StateProblem;
-pub use cluster::status::{DiskState, DiskStatus, LinksStatus, MemberStatus, Role, Status};
-pub use cluster::timeouts::{PeerTimeouts, Timeouts};
-pub use cluster::witness::{WitnessState, WitnessStatus};
 pub use cluster::{members, topology};
 pub use config::environment::{Clock, Entropy, Environment};
 pub use config::metrics::{Distribution, Metrics};
@@ -44,6 +42,10 @@ pub use handle::{
     Leadership, MemberVerdict, Node, NodeBuilder, ProposeOptions, SnapshotReport, Verdict,
     Verification, join,
 };
+pub use health::fault_tolerance::{FaultTolerance, Loss};
+pub use health::status::{DiskState, DiskStatus, LinksStatus, MemberStatus, Role, Status};
+pub use health::timeouts::{PeerTimeouts, Timeouts};
+pub use health::witness::{WitnessState, WitnessStatus};
 pub use holm_raft_core::Index;
 #[cfg(feature = "mutations")]
 pub use holm_state::mutation::{Mutation, on as mutation_is_on, with as with_mutation};

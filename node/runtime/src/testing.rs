@@ -27,12 +27,12 @@ pub use holm_transport::memory_network::{MemoryNetwork, Shape};
 pub use machine::{Medium, VirtualClock};
 
 use crate::cluster::members::{Change, NewMember, StorageKind};
-use crate::cluster::status::{Role, Status};
 use crate::cluster::topology::{Island, Member, Topology};
 use crate::config::environment::Environment;
 use crate::config::security::Security;
 use crate::config::{Config, Listen};
 use crate::handle::{Node, NodeBuilder};
+use crate::health::status::{Role, Status};
 use crate::storage::backup::Backup;
 use crate::storage::recover::{RecoverError, Recovery};
 use crate::storage::restore::{RestoreError, Restored, restore};

@@ -9,8 +9,8 @@ pub(crate) use pressure::MemoryPressure;
 
 use crate::limits::BODIES_BYTES_MAX;
 use bytesize::ByteSize;
-use holm_runtime::cluster::disk_space::log_bytes;
 use holm_runtime::config::{Config, Storage};
+use holm_runtime::health::disk_space::log_bytes;
 use std::fs;
 use std::path::{Path, PathBuf};
 

@@ -9,8 +9,8 @@ mod tests;
 mod x509;
 
 use crate::file::{secrets, text};
-use holm_runtime::cluster::certificate::CertificateStatus;
 use holm_runtime::cluster::topology::FileError;
+use holm_runtime::health::certificate::CertificateStatus;
 use rustls::client::danger::ServerCertVerifier;
 use rustls::client::{WantsClientCert, WebPkiServerVerifier};
 use rustls::crypto::CryptoProvider;

@@ -3,8 +3,8 @@
 use crate::support::copy_directory;
 use holm::status::Status;
 use holm::{Config, Stop};
-use holm_runtime::cluster::error_cause::ErrorCause;
 use holm_runtime::handle::NodeInternals;
+use holm_runtime::health::error_cause::ErrorCause;
 use holm_runtime::testing::{Cluster, Counter, Medium, TIMEOUT, wait_for_status};
 use std::fs;
 use tokio::time::timeout;

@@ -1,7 +1,7 @@
 //! Tests of a cluster in which all disks run out of space.
 
 use holm::store::{Command, Store};
-use holm_runtime::cluster::diagnosis::{ProblemCode, Verdict};
+use holm_runtime::health::diagnosis::{ProblemCode, Verdict};
 use holm_runtime::testing::Cluster;
 use std::time::Duration;
 use tokio::time::sleep;

@@ -8,7 +8,7 @@ use crate::client::{
 };
 use axum::http::{Method, StatusCode};
 use clap::Args;
-use holm_runtime::cluster::certificate::CertificateStatus;
+use holm_runtime::health::certificate::CertificateStatus;
 use holm_server::client::environment::{DEFAULT_ENDPOINT, read_token};
 use holm_server::http::IDEMPOTENCY_KEY_BYTES_MAX;
 use holm_server::terminal::{align_columns, shell_word};

@@ -1,8 +1,8 @@
 //! Keeps a member from missing its data if its file and its environment name different directories.
 
 use super::Failure;
-use holm_runtime::cluster::diagnosis::{DUPLICATE_DATA_HINT, describe_duplicate_data};
 use holm_runtime::config::settings::Settings;
+use holm_runtime::health::diagnosis::{DUPLICATE_DATA_HINT, describe_duplicate_data};
 use holm_runtime::storage::contents::Contents;
 use holm_runtime::{Config, Storage};
 use holm_server::file::{self, Overrides};

@@ -4,9 +4,9 @@ mod tls;
 
 use super::{Failure, print};
 use clap::{ArgGroup, Args};
-use holm_runtime::cluster::fault_tolerance::topology_warnings;
 use holm_runtime::cluster::topology::{FileError, MEMBER_PORT, Member, Topology, with_port};
 use holm_runtime::config::setup::is_loopback;
+use holm_runtime::health::fault_tolerance::topology_warnings;
 use holm_server::file::{check_cluster_name, read};
 use holm_server::setup::{Setup, parent_directory};
 use holm_server::terminal::{escape, format_warnings, shell_path};

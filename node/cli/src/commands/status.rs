@@ -13,7 +13,7 @@ use super::{ClientArgs, Failure, Output};
 use crate::client::ClientRequest;
 use axum::http::Method;
 use clap::Args;
-use holm_runtime::cluster::diagnosis::Verdict;
+use holm_runtime::health::diagnosis::Verdict;
 use serde_json::{Value, json};
 use std::time::SystemTime;
 use survey::{Pace, Surveyor};

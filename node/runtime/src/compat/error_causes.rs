@@ -1,8 +1,8 @@
 //! Infers the causes in a status of version 0.1.3 or older, which has only the text of each error.
 //! The texts here are those of the releases, and never change.
 
-use crate::cluster::error_cause::{ErrorCause, MemberCause};
-use crate::cluster::status::{MemberStatus, Status};
+use crate::health::error_cause::{ErrorCause, MemberCause};
+use crate::health::status::{MemberStatus, Status};
 
 impl MemberCause {
     /// Returns the causes of the errors in a status that came without them.

@@ -3,8 +3,8 @@
 
 use crate::cluster::member_info::MemberKind;
 use crate::cluster::members::Member;
-use crate::cluster::route::Route;
-use crate::cluster::status::MemberStatus;
+use crate::health::route::Route;
+use crate::health::status::MemberStatus;
 use holm_topology::WITNESS_WEIGHT;
 
 impl MemberKind {

@@ -7,8 +7,8 @@
 //! A refusal has only a text, by which the releases recognize its cause. The texts here are
 //! therefore a part of the protocol, and never change.
 
-use crate::cluster::join_protocol::{JoinRequest, JoinResponse};
 use crate::handle::writes::tickets::Ticket;
+use crate::messages::join_protocol::{JoinRequest, JoinResponse};
 use holm_state::extension::Extension;
 
 /// The extension to assume of the sender of a `Join`, which states none: that of 0.1.1.

@@ -21,10 +21,10 @@
 //! status, but not its URL.
 
 use crate::cluster::capabilities::{Capabilities, Capability};
-use crate::cluster::certificate::REPORTED_CERTIFICATES_MAX;
-use crate::cluster::error_cause::MemberCause;
-use crate::cluster::identity::Identity;
-use crate::cluster::report::MemberReport;
+use crate::health::certificate::REPORTED_CERTIFICATES_MAX;
+use crate::health::error_cause::MemberCause;
+use crate::health::report::MemberReport;
+use crate::messages::identity::Identity;
 use bytes::Bytes;
 use holm_state::extension::Extension;
 use serde::Serialize;
@@ -200,9 +200,9 @@ fn take_field<T: DeserializeOwned>(trailer: &mut &[u8]) -> Option<T> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cluster::error_cause::ErrorCause;
-    use crate::cluster::status::{MemberStatus, Status};
-    use crate::cluster::write_health::WriteHealth;
+    use crate::health::error_cause::ErrorCause;
+    use crate::health::status::{MemberStatus, Status};
+    use crate::health::write_health::WriteHealth;
 
     #[test]
     fn text_of_error_counts_only_without_causes() {

@@ -1,8 +1,8 @@
 //! [`AccessRules`]: who may use a member's HTTP API. The server enforces the rules. The runtime
 //! only summarizes them in the status, and passes them to members that join.
 
-use crate::cluster::access::AccessSummary;
 use crate::config::settings::FileToken;
+use crate::health::access::AccessSummary;
 use holm_state::digest::digest;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;

@@ -1,6 +1,6 @@
 //! Overflow-free conversions of durations into deadlines and milliseconds.
 
-pub use crate::cluster::certificate::PLAUSIBLE_FROM;
+pub use crate::health::certificate::PLAUSIBLE_FROM;
 pub(crate) use holm_state::time::millis;
 use std::time::Duration;
 use tokio::time::Instant;

@@ -10,15 +10,15 @@ pub(crate) mod phases;
 pub(crate) mod restoration;
 
 use crate::cluster::capabilities::Capability;
-use crate::cluster::control::ControlMessage;
-use crate::cluster::description::ClusterDescription;
-use crate::cluster::error_cause::describe_too_old_to_restore;
 use crate::cluster::members::{IncarnationNumber, StorageKind};
 use crate::config::stop::Stop;
 use crate::driver::context::Context;
 use crate::driver::context::options::DriverOptions;
 use crate::driver::machine::Machine;
 use crate::driver::peers::negotiation;
+use crate::health::description::ClusterDescription;
+use crate::health::error_cause::describe_too_old_to_restore;
+use crate::messages::control::ControlMessage;
 use crate::storage::known_cluster;
 use crate::storage::member_files::Update;
 use formation::{Announcement, READY_TICKS, Setup};

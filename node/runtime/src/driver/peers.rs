@@ -10,11 +10,11 @@ pub(crate) mod removal_check;
 pub(crate) mod split_detector;
 pub(crate) mod witness;
 
-use crate::cluster::control::ControlMessage;
 use crate::compat::releases::AgedConfirmation;
 use crate::config::stop::Stop;
 use crate::driver::context::Context;
 use crate::driver::context::options::DriverOptions;
+use crate::messages::control::ControlMessage;
 use access::PeerAccess;
 use bytes::Bytes;
 use fetch::Fetcher;

@@ -12,9 +12,9 @@ pub(crate) mod reads;
 pub(crate) mod request;
 pub(crate) mod rpc;
 
-use crate::cluster::control::Callers;
 use crate::driver::context::Context;
 use crate::driver::machine::applier::ApplierHandle;
+use crate::messages::control::Callers;
 use commit_notifications::CommitNotifications;
 use deferred::DeferredRequests;
 use forwarding::Forwarder;

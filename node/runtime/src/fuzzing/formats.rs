@@ -1,15 +1,15 @@
 //! The fuzz target `node_formats`: the runtime's small binary formats, and the texts that configure
 //! a member.
 
-use crate::cluster::control::ControlMessage;
-use crate::cluster::join_protocol;
-use crate::cluster::join_protocol::{JoinRequest, JoinResponse};
 use crate::cluster::member_info::MemberInfo;
 use crate::cluster::members::IncarnationNumber;
-use crate::cluster::status::Status;
 use crate::cluster::topology::{MEMBER_PORT, Topology, with_port};
 use crate::config::{secrets, text};
 use crate::handle::join::JoinTicket;
+use crate::health::status::Status;
+use crate::messages::control::ControlMessage;
+use crate::messages::join_protocol;
+use crate::messages::join_protocol::{JoinRequest, JoinResponse};
 use crate::storage::endorsements;
 use crate::storage::endorsements::EndorsementRecord;
 use crate::storage::member_files::MemberFiles;

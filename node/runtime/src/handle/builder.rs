@@ -3,7 +3,6 @@
 pub(crate) mod settings;
 
 use crate::StateMachine;
-use crate::cluster::status::{Role, Status};
 use crate::config::Config;
 use crate::config::custom_resources::CustomResources;
 use crate::config::environment::Environment;
@@ -20,6 +19,7 @@ use crate::handle::member::machine::Machine;
 use crate::handle::member::sending::GroupQueues;
 use crate::handle::writes::admission::spawn_limit_monitor;
 use crate::handle::{Handle, Node, WeakHandle};
+use crate::health::status::{Role, Status};
 use crate::state::applier::AnyReplica;
 use crate::state::replica::Replica;
 use crate::storage::open::OpenError;

@@ -5,7 +5,6 @@
 //! multi-step HTTP requests idempotent. A record is retained as long as an idempotency key.
 
 use crate::StateMachine;
-use crate::cluster::disk_space::DiskSpace;
 use crate::cluster::error::Error;
 use crate::cluster::members::{Attempt, Change, ChangeOptions, MembershipError};
 use crate::compat::records::{PutOutcome, RecordKey};
@@ -14,6 +13,7 @@ use crate::config::metrics::Distribution;
 use crate::handle::member::deadline::Deadline;
 use crate::handle::read::Consistency;
 use crate::handle::{Handle, Node, check_size};
+use crate::health::disk_space::DiskSpace;
 use crate::state::capacity::MemberLimits;
 use crate::state::envelope::{Body, Dedup, IdempotencyKey};
 use crate::state::replica;

@@ -15,9 +15,6 @@ pub use directory::JoinOptions;
 
 use crate::StateMachine;
 use crate::cluster::capabilities::{Capability, Presence};
-use crate::cluster::join_protocol::{
-    Admission, JoinRequest, JoinResponse, ResponseKey, consumer_id, decode, encode,
-};
 use crate::cluster::member_info::MemberInfo;
 use crate::cluster::members::Members;
 use crate::cluster::topology::{FileError, Member, Topology};
@@ -28,6 +25,9 @@ use crate::config::time::deadline_after;
 use crate::driver::non_member_identity;
 use crate::handle::writes::tickets::{CreateOutcome, MistypedTicket, Ticket, TicketError, Tickets};
 use crate::handle::{Deadline, Handle, Node, Untyped};
+use crate::messages::join_protocol::{
+    Admission, JoinRequest, JoinResponse, ResponseKey, consumer_id, decode, encode,
+};
 use crate::storage::open::{OpenError, durable_state, open_or_create};
 use holm_raft_core::{MemberId, bug};
 use holm_state::extension::Extension;

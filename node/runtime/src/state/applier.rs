@@ -9,10 +9,10 @@
 //! item took less than `SLOW_MS`.
 
 use crate::StateMachine;
-use crate::cluster::identity::{Contents, Identity};
 use crate::config::blocking::run_blocking;
 use crate::config::environment::Clock;
 use crate::config::metrics::MetricsRecorder;
+use crate::messages::identity::{Contents, Identity};
 use crate::state::envelope::{Body, Dedup, Envelope};
 use crate::state::replica::database::Home;
 use crate::state::replica::frozen::EncodeFn;

@@ -21,8 +21,8 @@ mod machine_name;
 pub use file::BackupFile;
 
 use super::open::OpenError;
-use crate::cluster::identity::MachineName;
-use crate::cluster::origin::Fingerprint;
+use crate::messages::identity::MachineName;
+use crate::messages::origin::Fingerprint;
 use crate::state::replica::epoch_start::EpochStart;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use holm_raft_core::{

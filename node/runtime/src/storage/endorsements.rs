@@ -4,7 +4,7 @@
 //! [record file](super::record_file) with a postcard body.
 
 use super::record_file;
-use crate::cluster::endorsement::{Chain, Key};
+use crate::messages::endorsement::{Chain, Key};
 use holm_raft_core::MemberId;
 use holm_wal::Disk;
 use serde::{Deserialize, Serialize};

@@ -1,6 +1,6 @@
 //! [`Export`], a copy of a database for another member, and the chunks in which it is fetched.
 
-use crate::cluster::control::FetchRequest;
+use crate::messages::control::FetchRequest;
 use crate::state::applier::StateCopy;
 use crate::state::views::JobControl;
 use bytes::Bytes;

@@ -1,7 +1,7 @@
 //! The record file that names the state machine of a storage: `VERSION`, and the `Identity` in
 //! postcard.
 
-use crate::cluster::identity::{Identity, MachineName};
+use crate::messages::identity::{Identity, MachineName};
 use crate::storage::{is_disk_full, record_file, run_job};
 use holm_raft_core::MemberId;
 use holm_wal::{Disk, Error};

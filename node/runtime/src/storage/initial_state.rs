@@ -5,7 +5,7 @@
 //! ```
 
 use super::{is_disk_full, record_file};
-use crate::cluster::identity::Contents;
+use crate::messages::identity::Contents;
 use bytes::Bytes;
 use holm_raft_core::MemberId;
 use holm_wal::Disk;

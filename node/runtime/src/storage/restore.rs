@@ -5,13 +5,13 @@
 //! they have the same ids. The log continues at a much higher index and term, so that no revision
 //! or fencing token is ever repeated.
 
-use crate::cluster::fault_tolerance::Layout;
-use crate::cluster::identity::MachineName;
 use crate::cluster::member_info::{MemberInfo, epoch_of, mark_witness, next_epoch};
 use crate::cluster::members::StorageKind;
 use crate::cluster::topology::Member;
 use crate::config::Config;
 use crate::config::environment::Environment;
+use crate::health::fault_tolerance::Layout;
+use crate::messages::identity::MachineName;
 use crate::state::replica::epoch_start::EpochStart;
 use crate::state::witness::SNAPSHOT_DATA;
 use crate::storage::backup::{Backup, BackupFile, BackupHeader};

@@ -11,7 +11,7 @@
 
 use super::backup::Backup;
 use super::{known_cluster, marker, record_file};
-use crate::cluster::origin::{Fingerprint, Origin};
+use crate::messages::origin::{Fingerprint, Origin};
 use bytes::Bytes;
 use holm_raft_core::{MemberId, bug};
 use holm_wal::{Disk, File};

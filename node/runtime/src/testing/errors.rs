@@ -51,6 +51,6 @@ fn next_variant(error: &Error) -> Option<Error> {
 
 /// Returns every problem code. The list follows the type, so a new code can't be forgotten.
 #[must_use]
-pub fn every_problem_code() -> Vec<crate::cluster::diagnosis::ProblemCode> {
+pub fn every_problem_code() -> Vec<crate::health::diagnosis::ProblemCode> {
     (0..).map_while(|position: u8| postcard::from_bytes(&[position]).ok()).collect()
 }

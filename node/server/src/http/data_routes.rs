@@ -5,8 +5,8 @@ use super::Context;
 use super::input::Query;
 use crate::web::response::Problem;
 use axum::http::{Method, Uri};
-use holm_runtime::cluster::status::{Role, Status};
 use holm_runtime::handle::Handle;
+use holm_runtime::health::status::{Role, Status};
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 

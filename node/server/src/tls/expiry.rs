@@ -1,9 +1,9 @@
 //! Warns in the log and in `holm serve --check` about certificates that expire soon or are invalid.
 
 use crate::terminal::escape;
-use holm_runtime::cluster::certificate::CertificateStatus;
-use holm_runtime::cluster::diagnosis::check_certificate;
 use holm_runtime::handle::Handle;
+use holm_runtime::health::certificate::CertificateStatus;
+use holm_runtime::health::diagnosis::check_certificate;
 use std::convert::Infallible;
 use std::time::{Duration, SystemTime};
 use tokio::sync::watch;
@@ -45,8 +45,8 @@ pub(crate) async fn monitor(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use holm_runtime::cluster::diagnosis::Severity;
     use holm_runtime::config::time::PLAUSIBLE_FROM;
+    use holm_runtime::health::diagnosis::Severity;
     use std::time::UNIX_EPOCH;
 
     const DAY_S: u64 = 86_400;

@@ -1,7 +1,7 @@
 //! Reads the subject and the validity period of X.509 certificates (RFC 5280, section 4.1), which
 //! rustls does not expose.
 
-use holm_runtime::cluster::certificate::CertificateStatus;
+use holm_runtime::health::certificate::CertificateStatus;
 use rustls::pki_types::CertificateDer;
 use yasna::models::{ObjectIdentifier, TaggedDerValue};
 use yasna::{ASN1Result, BERReader};

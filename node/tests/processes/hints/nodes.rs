@@ -5,7 +5,7 @@ use holm::health::{Diagnosis, Verdict};
 use holm::members::MemberRole;
 use holm::store::{Command, Store};
 use holm::{Node, Role};
-use holm_runtime::cluster::diagnosis::{Survey, authority};
+use holm_runtime::health::diagnosis::{Survey, authority};
 use holm_runtime::testing::{Cluster, TIMEOUT, key_ring, readmit, wait_until};
 use std::collections::BTreeMap;
 use std::time::{Duration, UNIX_EPOCH};

@@ -9,7 +9,7 @@ use crate::node_sim::world::host::ProcessFault;
 use crate::node_sim::world::member::Member;
 use crate::node_sim::world::slow_disk::set_sync_time;
 use holm_runtime::Role;
-use holm_runtime::cluster::route::Route;
+use holm_runtime::health::route::Route;
 use holm_wal::{Faults, SimDisk};
 use std::ops::RangeInclusive;
 use std::time::Duration;

@@ -11,7 +11,7 @@ use crate::node_sim::context::{limits, wait_until};
 use crate::node_sim::world::any_node::with_node;
 use crate::node_sim::world::member::{Member, configured};
 use crate::node_sim::world::older_builds::{is_outdated, oldest_build};
-use holm_runtime::cluster::error_cause::ErrorCause;
+use holm_runtime::health::error_cause::ErrorCause;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 

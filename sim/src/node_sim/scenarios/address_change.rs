@@ -9,7 +9,7 @@ use crate::node_sim::context::findings::{count_event, report};
 use crate::node_sim::schedule::Plan;
 use crate::node_sim::world::member::Member;
 use crate::node_sim::world::register::{Change, Command, Register};
-use holm_runtime::cluster::route::Route;
+use holm_runtime::health::route::Route;
 use holm_runtime::members::NewMember;
 use holm_runtime::{Error, Node, members};
 use std::cell::Cell;

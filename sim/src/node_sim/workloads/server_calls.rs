@@ -11,8 +11,8 @@ use crate::node_sim::context::findings::{count_event, ensure};
 use crate::node_sim::context::limits;
 use crate::node_sim::world::register::Register;
 use holm_raft_core::limit::Limit;
-use holm_runtime::cluster::error_cause::{ErrorCause, MemberCause};
 use holm_runtime::handle::NodeInternals;
+use holm_runtime::health::error_cause::{ErrorCause, MemberCause};
 use holm_runtime::{Error, Node};
 use std::time::Duration;
 

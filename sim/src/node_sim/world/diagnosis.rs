@@ -19,8 +19,8 @@ use crate::node_sim::context::configurations::{self, Configuration};
 use crate::node_sim::context::findings::{count_event, now, report};
 use crate::node_sim::context::state_faults::StateFaults;
 use crate::node_sim::schedule::Plan;
-use holm_runtime::cluster::diagnosis::{Diagnosis, Problem, ProblemCode, Verdict};
-use holm_runtime::cluster::report::{ClusterReport, MemberReport, MemberResponse};
+use holm_runtime::health::diagnosis::{Diagnosis, Problem, ProblemCode, Verdict};
+use holm_runtime::health::report::{ClusterReport, MemberReport, MemberResponse};
 use std::collections::BTreeMap;
 use std::time::{Duration, UNIX_EPOCH};
 

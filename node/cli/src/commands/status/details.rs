@@ -2,10 +2,10 @@
 //! matrix, the history of link errors, the secrets in use, the key shares and the epochs.
 
 use super::text::{UNKNOWN, WIDTH, append_line, append_table, append_wrapped};
-use holm_runtime::cluster::diagnosis::name_members;
-use holm_runtime::cluster::route::Route;
-use holm_runtime::cluster::status::{MemberStatus, Status};
-use holm_runtime::cluster::timeouts::Timeouts;
+use holm_runtime::health::diagnosis::name_members;
+use holm_runtime::health::route::Route;
+use holm_runtime::health::status::{MemberStatus, Status};
+use holm_runtime::health::timeouts::Timeouts;
 use std::collections::{BTreeMap, BTreeSet};
 
 const COLUMNS: [&str; 7] = ["FROM", "TO", "REACHED", "ROUND TRIP", "SENT", "RECEIVED", "LOST"];

@@ -2,10 +2,10 @@
 
 use super::survey::{list_members, parse_cluster};
 use super::text::{Detail, WIDTH, append_wrapped, format_report};
-use holm_runtime::cluster::diagnosis::Survey;
 use holm_runtime::cluster::members::{IncarnationNumber, MemberRole};
-use holm_runtime::cluster::report::MemberReport;
-use holm_runtime::cluster::status::{DiskState, DiskStatus, LinksStatus, MemberStatus, Status};
+use holm_runtime::health::diagnosis::Survey;
+use holm_runtime::health::report::MemberReport;
+use holm_runtime::health::status::{DiskState, DiskStatus, LinksStatus, MemberStatus, Status};
 use serde_json::json;
 use std::time::UNIX_EPOCH;
 

@@ -1,12 +1,12 @@
 //! The text output of `holm status`: the verdict, the member table and the problems.
 
 use super::details::{format_details, format_timeouts};
-use holm_runtime::cluster::diagnosis::{
+use holm_runtime::cluster::members::MemberRole;
+use holm_runtime::handle::Versions;
+use holm_runtime::health::diagnosis::{
     Cluster, Diagnosis, Problem, Severity, Survey, Verdict, describe_store, name_members,
 };
-use holm_runtime::cluster::members::MemberRole;
-use holm_runtime::cluster::status::Role;
-use holm_runtime::handle::Versions;
+use holm_runtime::health::status::Role;
 use holm_runtime::{Loss, Timeouts, WitnessState, WitnessStatus};
 use holm_server::terminal::{align_columns, escape};
 use std::collections::{BTreeMap, BTreeSet};

@@ -5,9 +5,9 @@
 //! saved in a file, and never enter the log, which would rule out a downgrade.
 
 use crate::cluster::capabilities::{Capabilities, Capability, MemberSupport, Presence, Survey};
-use crate::cluster::identity::{Identity, MachineName};
 use crate::cluster::member_info::MemberInfo;
 use crate::compat::releases::{AgedConfirmation, encode_capabilities};
+use crate::messages::identity::{Identity, MachineName};
 use bytes::Bytes;
 use holm_raft_core::{Configuration, Incarnation, MemberId, MemberRole, NodeId, bug};
 use holm_transport::Neighbours;

@@ -16,13 +16,13 @@
 //! receive that in response. A witness or a member without a disk has no backup, and gets a
 //! snapshot from the first leader.
 
-use crate::cluster::control::ControlMessage;
-use crate::cluster::fault_tolerance::Layout;
 use crate::cluster::member_info::{MemberInfo, epoch_of, first_epoch, mark_witness};
 use crate::cluster::members::StorageKind;
-use crate::cluster::origin::{Fingerprint, Origin};
 use crate::cluster::topology::{self, Topology};
 use crate::config::stop::Stop;
+use crate::health::fault_tolerance::Layout;
+use crate::messages::control::ControlMessage;
+use crate::messages::origin::{Fingerprint, Origin};
 use holm_raft_core::{Configuration, Member, MemberId, NodeId, bug, quorum};
 use std::collections::BTreeMap;
 

@@ -2,8 +2,8 @@
 
 use super::formation::Setup;
 use crate::cluster::members::StorageKind;
-use crate::cluster::origin::Fingerprint;
 use crate::driver::context::options::StartMode;
+use crate::messages::origin::Fingerprint;
 use holm_raft_core::NodeId;
 
 /// The options and the files that express the intent.

@@ -9,8 +9,8 @@ use super::formation::{
 };
 use super::intent::Intent;
 use super::listening::Listener;
-use crate::cluster::origin::{Fingerprint, Origin};
 use crate::config::stop::Stop;
+use crate::messages::origin::{Fingerprint, Origin};
 use crate::storage::index_jump::may_start_epoch;
 use crate::storage::open::JOIN_HINT;
 use holm_raft_core::{Configuration, NodeId};

@@ -4,13 +4,13 @@
 //! is durable, a crash has no effect. Afterwards, an ordinary start completes the work.
 
 use super::formation::Founders;
-use crate::cluster::identity::MachineName;
-use crate::cluster::origin::{Fingerprint, Origin};
 use crate::config::blocking::run_blocking;
 use crate::config::environment::Environment;
 use crate::config::stop::Stop;
 use crate::driver::context::Context;
 use crate::driver::machine::snapshots::SnapshotManager;
+use crate::messages::identity::MachineName;
+use crate::messages::origin::{Fingerprint, Origin};
 use crate::storage::index_jump::clock_warning;
 use crate::storage::member_files::{MemberFiles, Update};
 use crate::storage::open::{OpenError, OpenedStorage, is_unused};

@@ -4,13 +4,13 @@
 //! Older versions ignore reports. Each request is therefore followed by a status call to which only
 //! those versions respond, and the status substitutes for the report.
 
-use crate::cluster::control::{Call, CallNumber, ControlMessage, Overview};
 use crate::cluster::member_info::epoch_of;
 use crate::cluster::members::IncarnationNumber;
-use crate::cluster::status::Role;
 use crate::config::stop::Stop;
 use crate::config::time::millis;
 use crate::driver::context::Context;
+use crate::health::status::Role;
+use crate::messages::control::{Call, CallNumber, ControlMessage, Overview};
 use crate::storage::alarm::Alarm;
 use crate::storage::member_files::{MemberFiles, Update};
 use bytes::Bytes;

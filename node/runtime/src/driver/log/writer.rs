@@ -7,11 +7,11 @@
 use super::commit_hints::CommitHintWriter;
 use super::entry_cache::EntryCache;
 use super::space::LogSpace;
-use crate::cluster::control::{ControlMessage, RepairOffer};
-use crate::cluster::status::{DiskState, DiskStatus};
 use crate::config::metrics::MetricsRecorder;
 use crate::config::stop::Stop;
 use crate::driver::context::{Context, DiskEvent};
+use crate::health::status::{DiskState, DiskStatus};
+use crate::messages::control::{ControlMessage, RepairOffer};
 use crate::storage::promise::PromiseRecord;
 use holm_raft_core::limit::{self, Limit};
 use holm_raft_core::probe::{self, Probe};

@@ -4,12 +4,12 @@
 //! committed entries to that task, each command with the response channel of its local caller, and
 //! tracks the applier's progress. The number of bytes in flight is bounded.
 
-use crate::cluster::identity::Contents;
 use crate::config::environment::Clock;
 use crate::config::metrics::MetricsRecorder;
 use crate::config::stop::Stop;
 use crate::driver::context::Context;
 use crate::driver::log::writer::LogWriter;
+use crate::messages::identity::Contents;
 use crate::state::applier::{
     AnyReplica, ApplierShared, Batch, Channels, CommittedCommand, Report, StateCopy, Work,
 };

@@ -3,10 +3,10 @@
 //! only until the transfers end.
 
 use super::applier::ApplierHandle;
-use crate::cluster::control::CallError;
 use crate::config::blocking::run_blocking;
 use crate::config::time::millis;
 use crate::driver::context::{Context, DiskEvent};
+use crate::messages::control::CallError;
 use crate::state::applier::StateCopy;
 use crate::state::views::JobControl;
 use crate::storage::export::Export;

@@ -6,11 +6,11 @@
 
 use super::applier::{ApplierHandle, Hold};
 use super::initial_state::{StoredCopy, UncheckedState, log_difference};
-use crate::cluster::identity::{Comparison, Contents, Identity};
 use crate::config::Config;
 use crate::config::stop::Stop;
 use crate::driver::context::Context;
 use crate::driver::context::options::UnknownDatabase;
+use crate::messages::identity::{Comparison, Contents, Identity};
 use crate::state::applier::AnyReplica;
 use crate::state::replica::ReplicaError;
 use crate::state::replica::frozen::uncompressed_bytes;

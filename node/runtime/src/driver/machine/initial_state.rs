@@ -5,8 +5,8 @@
 //! state from a peer, like a member that has lost its database.
 
 use super::applier::{ApplierHandle, Hold};
-use crate::cluster::identity::{Contents, Identity};
 use crate::driver::context::Context;
+use crate::messages::identity::{Contents, Identity};
 use crate::state::applier::AnyReplica;
 use crate::state::replica::ReplicaError;
 use crate::storage::identity;

@@ -4,12 +4,12 @@
 
 use super::applier::{ApplierHandle, StateKind};
 use super::export::Exporter;
-use crate::cluster::control::{CallError, FetchRequest};
 use crate::cluster::error::Error;
 use crate::config::metrics::{CorruptFile, MetricsRecorder};
 use crate::config::stop::Stop;
 use crate::driver::context::{Context, DiskEvent};
 use crate::driver::log::writer::{LogWriter, wal_failure};
+use crate::messages::control::{CallError, FetchRequest};
 use crate::state::applier::StateCopy;
 use crate::state::replica::database::is_checkpoint;
 use crate::state::replica::epoch_start::EpochStart;

@@ -1,8 +1,8 @@
 //! Measures the disk's space, which other programs may take at any time.
 
-use crate::cluster::disk_space::DiskSpace;
 use crate::cluster::error::Size;
 use crate::driver::context::Context;
+use crate::health::disk_space::DiskSpace;
 use holm_wal::Disk;
 use std::io;
 use std::sync::Arc;

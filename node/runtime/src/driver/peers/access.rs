@@ -14,13 +14,13 @@
 mod endorsing;
 mod introductions;
 
-use crate::cluster::control::ControlMessage;
-use crate::cluster::endorsement::Chain;
 use crate::cluster::member_info::{MemberInfo, epoch_of};
 use crate::cluster::placement::Placement;
 use crate::config::stop::Stop;
 use crate::driver::context::Context;
 use crate::driver::peers::overviews::Overviews;
+use crate::messages::control::ControlMessage;
+use crate::messages::endorsement::Chain;
 use crate::storage::endorsements::EndorsementRecord;
 use crate::storage::island::publish_island_addresses;
 use crate::storage::links::configured_peers;

@@ -3,14 +3,14 @@
 //! The transfer runs outside the Raft protocol, so the member keeps acknowledging entries and can
 //! even lead. Any member with a database can be the source.
 
-use crate::cluster::control::{Call, CallError, FetchRequest};
-use crate::cluster::status::Status;
 use crate::config::blocking::run_blocking;
 use crate::config::environment::Environment;
 use crate::config::time::millis;
 use crate::driver::context::{Context, DiskEvent};
 use crate::driver::machine::export::FETCH_PAUSE_MS_MAX;
 use crate::driver::requests::request::DriverRequest;
+use crate::health::status::Status;
+use crate::messages::control::{Call, CallError, FetchRequest};
 use crate::state::system::SharedState;
 use crate::storage::export::{CHUNK_BYTES_MAX, checksum, decode_chunk};
 use bytes::Bytes;

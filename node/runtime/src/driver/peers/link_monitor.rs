@@ -2,8 +2,6 @@
 //! from them. Also announces this member's timeouts and priority to its peers, and publishes the
 //! timeouts in effect to the node's handles.
 
-use crate::cluster::control::{Callers, ControlMessage};
-use crate::cluster::timeouts::{PeerTimeouts, Timeouts};
 use crate::config::Config;
 use crate::config::time::millis;
 use crate::driver::context::Context;
@@ -11,6 +9,8 @@ use crate::driver::context::options::DriverOptions;
 use crate::driver::context::schedule::RateLimit;
 use crate::driver::context::voter_health::learners_to_inform;
 use crate::driver::requests::commit_notifications::CallerMonitor;
+use crate::health::timeouts::{PeerTimeouts, Timeouts};
+use crate::messages::control::{Callers, ControlMessage};
 use holm_raft_core::probe::{self, Periodic, Probe};
 use holm_raft_core::{Announcement, Input, NodeId, PeerLink, Switch, bug};
 use holm_transport::{Adaptation, PathEstimate};

@@ -7,11 +7,11 @@
 
 use super::access::PeerAccess;
 use crate::cluster::capabilities::{Capabilities, Capability, Survey};
-use crate::cluster::control::{Call, CallNumber, ControlMessage};
-use crate::cluster::error_cause::describe_outdated;
 use crate::compat::releases::{AgedConfirmation, decode_capabilities, decode_identity};
 use crate::driver::context::Context;
 use crate::driver::requests::rpc::CallId;
+use crate::health::error_cause::describe_outdated;
+use crate::messages::control::{Call, CallNumber, ControlMessage};
 use crate::storage::capabilities;
 use crate::storage::member_files::Update;
 use holm_raft_core::{NodeId, Outbound, bug};

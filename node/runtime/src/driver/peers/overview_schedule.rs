@@ -2,7 +2,7 @@
 //! grows with the cluster, so its rate is limited, and an unchanged overview is repeated ever more
 //! rarely. Time is counted in *slots*, the shortest interval between two overviews.
 
-use crate::cluster::control::Overview;
+use crate::messages::control::Overview;
 use holm_raft_core::probe::{self, Periodic, Probe};
 use holm_raft_core::{MemberRole, NodeId, bug};
 use std::collections::BTreeMap;

@@ -2,10 +2,10 @@
 //! client that reaches any one member can see the whole cluster.
 
 use super::overview_schedule::{OverviewSchedule, SLOT_TICKS};
-use crate::cluster::control::{ControlMessage, Overview, WitnessFlags};
 use crate::driver::context::Context;
 use crate::driver::context::schedule::RateLimit;
 use crate::driver::log::rollbacks::overview_for;
+use crate::messages::control::{ControlMessage, Overview, WitnessFlags};
 use holm_raft_core::{self as raft, MemberId, NodeId};
 
 /// The overviews that this member sends as the leader, or receives as a follower.

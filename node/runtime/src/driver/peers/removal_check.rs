@@ -13,15 +13,15 @@
 //! The witness is not trusted, so it forwards the query to a data member, whose response has a MAC.
 
 use super::access::{PeerAccess, removal_reason};
-use crate::cluster::endorsement::{Party, shared_secret};
-use crate::cluster::join_protocol::{
-    JoinRequest, Occupant, ResponseKey, consumer_id, decode_occupant, encode, occupant_request,
-};
 use crate::cluster::member_info::epoch_of;
 use crate::config::Config;
 use crate::config::environment::Environment;
 use crate::config::stop::Stop;
 use crate::driver::context::Context;
+use crate::messages::endorsement::{Party, shared_secret};
+use crate::messages::join_protocol::{
+    JoinRequest, Occupant, ResponseKey, consumer_id, decode_occupant, encode, occupant_request,
+};
 use crate::storage::links::{addresses_from_file, configured_peers, transport_security};
 use holm_raft_core::{Index, MemberId, NodeId};
 use holm_transport::{

@@ -7,12 +7,12 @@
 
 use super::overviews::Overviews;
 use super::removal_check::non_member_identity;
-use crate::cluster::description::{
-    ClusterDescription, SPLIT_HINT, describe_split, distinct_clusters,
-};
-use crate::cluster::join_protocol::{JoinRequest, JoinResponse, decode, encode};
 use crate::cluster::member_info::{MemberInfo, epoch_of};
 use crate::driver::context::Context;
+use crate::health::description::{
+    ClusterDescription, SPLIT_HINT, describe_split, distinct_clusters,
+};
+use crate::messages::join_protocol::{JoinRequest, JoinResponse, decode, encode};
 use crate::storage::links::{configured_peers, peers_from_file};
 use holm_raft_core::{Index, NodeId, bug};
 use holm_transport::{Dial, EpochMismatch, NonMemberResponse, Timing, request_as_non_member};

@@ -7,9 +7,9 @@
 #[cfg(test)]
 mod tests;
 
-use crate::cluster::witness::WitnessStatus;
 use crate::config::stop::Stop;
 use crate::driver::context::Context;
+use crate::health::witness::WitnessStatus;
 use crate::state::witness::SNAPSHOT_DATA;
 use crate::storage::witness::{check_kind, kind_mismatch};
 use holm_raft_core::{Body, EntryKind, MemberId};

@@ -1,11 +1,11 @@
 //! Observes the members' condition, from which a handle computes the cluster's fault tolerance on
 //! request. Also logs the warnings of each new configuration.
 
-use crate::cluster::control::Overview;
-use crate::cluster::fault_tolerance::{Health, Layout, Situation};
-use crate::cluster::witness::{WitnessState, WitnessStatus};
 use crate::driver::context::Context;
 use crate::driver::context::voter_health::{can_store, is_present};
+use crate::health::fault_tolerance::{Health, Layout, Situation};
+use crate::health::witness::{WitnessState, WitnessStatus};
+use crate::messages::control::Overview;
 use holm_raft_core::probe::View;
 use holm_raft_core::{Index, MemberId, bug, quorum};
 use holm_transport::PeerStatus;

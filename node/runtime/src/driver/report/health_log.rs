@@ -4,7 +4,7 @@
 //! leader becomes a warning only after a grace period. Each warning is logged once, and is followed
 //! by a line when the problem ends.
 
-use crate::cluster::status::{MemberStatus, Role, Status};
+use crate::health::status::{MemberStatus, Role, Status};
 use holm_raft_core::probe::{self, Probe};
 use holm_raft_core::{NodeId, bug};
 use std::collections::BTreeMap;

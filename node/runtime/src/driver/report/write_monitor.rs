@@ -1,10 +1,10 @@
 //! Reports slow and stalled disks, and commits that have stopped. The Raft core does the measuring,
 //! so that an operator sees what the protocol acts on.
 
-use crate::cluster::status::{DiskState, DiskStatus};
-use crate::cluster::write_health::{OUTAGE_MS_MIN, WriteHealth};
 use crate::config::time::millis;
 use crate::driver::context::Context;
+use crate::health::status::{DiskState, DiskStatus};
+use crate::health::write_health::{OUTAGE_MS_MIN, WriteHealth};
 use holm_raft_core::bug;
 use holm_raft_core::probe::View;
 

@@ -5,9 +5,9 @@
 //! and the follower's wake-up if a caller waits there, so each follower announces whether it has
 //! [`Callers`]. Without any, the follower learns of a commit from the next message.
 
-use crate::cluster::control::Callers;
 use crate::config::time::millis;
 use crate::driver::context::Context;
+use crate::messages::control::Callers;
 use holm_raft_core::{Body, Index, Message, NodeId};
 use std::collections::{BTreeMap, BTreeSet};
 

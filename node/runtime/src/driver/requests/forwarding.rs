@@ -3,10 +3,10 @@
 //! messages, so a batch that is lost, repeated or late is no new case for the protocol.
 
 use crate::cluster::capabilities::Capability;
-use crate::cluster::control::ControlMessage;
-use crate::cluster::message_batch::MessageBatch;
 use crate::driver::context::Context;
 use crate::driver::context::trace;
+use crate::messages::control::ControlMessage;
+use crate::messages::message_batch::MessageBatch;
 use holm_raft_core::limit::{self, Limit};
 use holm_raft_core::{Body, Index, Input, Message, NodeId, bug};
 use std::collections::BTreeMap;

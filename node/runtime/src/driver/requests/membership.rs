@@ -4,14 +4,14 @@
 //! append the new configuration, and responds once that configuration is committed.
 
 use super::rpc::{CallId, Rpc, RpcCaller, respond_to_call};
-use crate::cluster::control::{Call, CallNumber, RpcResponse};
-use crate::cluster::fault_tolerance::Layout;
 use crate::cluster::member_info::{MemberInfo, epoch_of, placeholder_incarnation, recovery_count};
 use crate::cluster::members::{
     Attempt, Change, LeaderRequest, LeaderResponse, Promotion, Refusal, Risk, StorageKind,
 };
 use crate::driver::context::Context;
 use crate::driver::context::voter_health::can_store;
+use crate::health::fault_tolerance::Layout;
+use crate::messages::control::{Call, CallNumber, RpcResponse};
 use crate::storage::links::topology_members;
 use holm_raft_core as raft;
 use holm_raft_core::probe::{self, Probe};

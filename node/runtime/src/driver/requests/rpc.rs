@@ -4,9 +4,9 @@
 //! at most once, and is never retried by this module. If the request or the response is lost, the
 //! call times out. Membership requests and status requests overtake queued entries.
 
-use crate::cluster::control::{Call, CallError, CallNumber, ControlMessage, RpcResponse};
 use crate::cluster::members::LeaderResponse;
 use crate::driver::context::Context;
+use crate::messages::control::{Call, CallError, CallNumber, ControlMessage, RpcResponse};
 use bytes::Bytes;
 use holm_raft_core::limit::{self, Limit};
 use holm_raft_core::{MemberId, NodeId};

@@ -3,13 +3,13 @@
 
 use crate::StateMachine;
 use crate::cluster::error::Error;
-use crate::cluster::identity::MachineName;
 use crate::config::blocking::run_blocking;
 use crate::driver::DriverRequest;
 use crate::driver::requests::memory_budget::Reservation;
 use crate::handle::member::BackupState;
 use crate::handle::read::ReadOptions;
 use crate::handle::{Deadline, Handle, Node};
+use crate::messages::identity::MachineName;
 use crate::state::applier::StateCopy;
 use crate::state::replica::ReplicaError;
 use crate::state::replica::frozen::Encoded;

@@ -2,13 +2,13 @@
 
 use super::maintenance::join_all;
 use crate::StateMachine;
-use crate::cluster::control::{Call, CallError};
-use crate::cluster::diagnosis::Diagnosis;
-use crate::cluster::report::{ClusterReport, MemberReport, MemberResponse};
-use crate::cluster::status::Status;
 use crate::compat::releases::decode_report;
 use crate::driver::DriverRequest;
 use crate::handle::{Handle, Node, RpcError};
+use crate::health::diagnosis::Diagnosis;
+use crate::health::report::{ClusterReport, MemberReport, MemberResponse};
+use crate::health::status::Status;
+use crate::messages::control::{Call, CallError};
 use holm_state::machine::STORE_NAME;
 use std::sync::PoisonError;
 use std::time::{Duration, UNIX_EPOCH};

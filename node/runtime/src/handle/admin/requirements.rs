@@ -6,9 +6,9 @@ mod tests;
 
 use crate::cluster::capabilities::{Capabilities, Capability, MemberSupport, Presence, Survey};
 use crate::cluster::error::Error;
-use crate::cluster::status::Status;
 use crate::driver::DriverRequest;
 use crate::handle::{Deadline, Handle, WeakHandle};
+use crate::health::status::Status;
 use crate::state::envelope::{Body, Dedup};
 use holm_raft_core::bug;
 use holm_state::extension::Extension;

@@ -1,7 +1,7 @@
 //! [`Progress`], a delivery's entry in the member's report.
 
-use crate::cluster::delivery::DeliveryReport;
-use crate::cluster::report::SharedReport;
+use crate::health::delivery::DeliveryReport;
+use crate::health::report::SharedReport;
 use tokio::time::Instant;
 
 const ERROR_CHARS_MAX: usize = 200;

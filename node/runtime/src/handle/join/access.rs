@@ -1,15 +1,15 @@
 //! Fetches the access rules of the HTTP API for a member that has just joined.
 
 use super::{JoinError, JoinTicket, RETRY_PAUSE, load_or_create_identity, send_request};
-use crate::cluster::join_protocol::{
-    JoinRequest, JoinResponse, ResponseKey, consumer_id, decode, encode,
-};
 use crate::compat::join_requests::RefusalCause;
 use crate::config::Config;
 use crate::config::access::ReportedRules;
 use crate::config::environment::Environment;
 use crate::config::time::deadline_after;
 use crate::driver::non_member_identity;
+use crate::messages::join_protocol::{
+    JoinRequest, JoinResponse, ResponseKey, consumer_id, decode, encode,
+};
 use holm_transport::KeyPair;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};

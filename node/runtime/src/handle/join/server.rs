@@ -12,19 +12,11 @@ mod access;
 
 use super::{JOIN_PURPOSE, JoinFields, TicketKind, ticket_context, topology_from_admission};
 use crate::cluster::capabilities::{Capabilities, Capability};
-use crate::cluster::control::Call;
-use crate::cluster::description::ClusterDescription;
-use crate::cluster::endorsement::{Credential, Party, shared_secret};
 use crate::cluster::error::Error;
-use crate::cluster::error_cause::OUTDATED_REASON;
-use crate::cluster::join_protocol::{
-    Admission, JoinRequest, JoinResponse, Occupant, ResponseKey, consumer_id, decode, encode,
-};
 use crate::cluster::member_info::{MemberInfo, epoch_of};
 use crate::cluster::members::{
     Change, IncarnationNumber, Members, MembershipError, NewMember, Promotion, Refusal,
 };
-use crate::cluster::route::Route;
 use crate::cluster::topology::{Link, Member, Topology};
 use crate::compat::join_requests::{
     AT_WITNESS, NOT_IN_TOPOLOGY_FILE, OTHER_VERSION, UNSTATED_EXTENSION, WRONG_MEMBER,
@@ -34,6 +26,14 @@ use crate::driver::{DriverRequest, IncomingCall, Service};
 use crate::handle::read::{Consistency, ReadOptions};
 use crate::handle::writes::tickets::Ticket;
 use crate::handle::{Handle, WeakHandle};
+use crate::health::description::ClusterDescription;
+use crate::health::error_cause::OUTDATED_REASON;
+use crate::health::route::Route;
+use crate::messages::control::Call;
+use crate::messages::endorsement::{Credential, Party, shared_secret};
+use crate::messages::join_protocol::{
+    Admission, JoinRequest, JoinResponse, Occupant, ResponseKey, consumer_id, decode, encode,
+};
 use crate::state::replica::ReplicaError;
 use crate::state::system::tickets::RejectReason;
 use holm_raft_core::{Incarnation, Index, MemberId, NodeId};

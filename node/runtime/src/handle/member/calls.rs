@@ -1,9 +1,9 @@
 //! Remote procedure calls between members, over the links that Raft uses.
 
 use crate::StateMachine;
-use crate::cluster::control::Call;
 use crate::driver::{CallError, CallId, DriverRequest, INCOMING_CALLS_MAX, IncomingCall, Service};
 use crate::handle::{Deadline, Handle, Node};
+use crate::messages::control::Call;
 use bytes::Bytes;
 use holm_raft_core::limit::{self, Limit};
 use holm_raft_core::{NodeId, bug};

@@ -3,10 +3,10 @@
 
 use crate::StateMachine;
 use crate::cluster::error::Error;
-use crate::cluster::timeouts::Timeouts;
 use crate::config::Config;
 use crate::config::time::{millis, saturating_add};
 use crate::handle::{Handle, Node};
+use crate::health::timeouts::Timeouts;
 use crate::state::envelope::Fingerprint;
 use crate::state::reply::RequestError;
 use holm_raft_core::limit::Limit;

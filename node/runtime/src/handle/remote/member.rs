@@ -6,9 +6,9 @@ use super::{
 };
 use crate::StateMachine;
 use crate::cluster::error::Error;
-use crate::cluster::identity::MachineName;
 use crate::handle::read::ReadOptions;
 use crate::handle::{Deadline, Handle, Node};
+use crate::messages::identity::MachineName;
 use crate::state::envelope::{Body, Dedup};
 use std::time::Duration;
 

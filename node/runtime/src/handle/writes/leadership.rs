@@ -2,11 +2,11 @@
 
 use crate::StateMachine;
 use crate::cluster::error::Error;
-use crate::cluster::status::Status;
 use crate::handle::member::Shared;
 use crate::handle::member::deadline::{Deadline, Settings};
 use crate::handle::read::ReadOptions;
 use crate::handle::{Handle, Node, ProposeOptions};
+use crate::health::status::Status;
 use crate::state::reply::Applied;
 use holm_raft_core::{Term, bug};
 use std::fmt;

@@ -2,9 +2,9 @@
 
 use super::database::{LOADING_MARKER, storage_error};
 use super::{Replica, ReplicaError};
-use crate::cluster::identity::{Contents, Identity, MachineName};
-use crate::cluster::origin::Fingerprint;
 use crate::compat::state_name;
+use crate::messages::identity::{Contents, Identity, MachineName};
+use crate::messages::origin::Fingerprint;
 use crate::state::system::Command;
 use crate::state::views::JobControl;
 use bytes::Bytes;

@@ -2,8 +2,8 @@
 
 use super::frozen::{HEADER_BYTES, OwnState, read, uncompressed_bytes};
 use super::{Replica, ReplicaError};
-use crate::cluster::identity::Contents;
 use crate::compat::state_name;
+use crate::messages::identity::Contents;
 use bytes::Bytes;
 use holm_state::codec::{Downgrade, Layout};
 use holm_state::machine::STORE_NAME;

@@ -4,12 +4,12 @@
 use super::epochs::Subject;
 use super::previous_run::PreviousRun;
 use super::{Command, Reply, State};
-use crate::cluster::access::AccessSummary;
 use crate::cluster::capabilities::{Capabilities, Capability};
 use crate::cluster::id::ClusterId;
 use crate::cluster::member_info::{public_epoch, recovery_count};
 use crate::config::access::{AccessRules, SharedAccessRules};
 use crate::config::environment::{Clock, Entropy};
+use crate::health::access::AccessSummary;
 use crate::state::capacity::Capacity;
 use crate::state::retries::RetryCache;
 use crate::state::system::wrapping::KeyWrapper;

@@ -1,7 +1,7 @@
 //! [`BackupFile`], a verified backup that stays on disk.
 
 use super::{BackupHeader, BackupVerifier, CHUNK_BYTES, DIGEST_BYTES, PREFIX_BYTES};
-use crate::cluster::origin::Fingerprint;
+use crate::messages::origin::Fingerprint;
 use crate::state::replica::epoch_start::EpochStart;
 use bytes::Bytes;
 use std::fs::File;

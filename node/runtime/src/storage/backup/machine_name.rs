@@ -4,7 +4,7 @@
 //! is a database u8 │ length u32 │ name
 //! ```
 
-use crate::cluster::identity::MachineName;
+use crate::messages::identity::MachineName;
 use bytes::{Buf, BufMut, Bytes};
 
 pub(super) fn encode(machine: &MachineName) -> Vec<u8> {

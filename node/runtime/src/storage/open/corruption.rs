@@ -10,10 +10,10 @@
 use super::repair::{PeerRepair, Repaired};
 use super::{OpenError, OpenedStorage, open_or_create};
 use crate::cluster::members::IncarnationNumber;
-use crate::cluster::status::{Role, Status};
 use crate::config::Config;
 use crate::config::environment::Environment;
 use crate::config::metrics::{CorruptFile, MetricsRecorder};
+use crate::health::status::{Role, Status};
 use crate::storage::links::Links;
 use holm_raft_core::{Configuration, EntryId};
 use holm_state::digest::digest;

@@ -5,9 +5,9 @@
 
 use super::OpenError;
 use super::corruption::is_own_log;
-use crate::cluster::control::{ControlMessage, RepairOffer};
 use crate::config::Config;
 use crate::config::environment::Environment;
+use crate::messages::control::{ControlMessage, RepairOffer};
 use crate::storage::island::publish_island_addresses;
 use crate::storage::links::{
     Links, addresses_from_file, configured_peers, peers_from_file, transport_config,

@@ -1,10 +1,10 @@
 //! Checks before a disaster recovery whether the cluster could still elect a leader.
 
-use crate::cluster::control::{Call, CallNumber, ControlMessage};
 use crate::cluster::member_info::epoch_of;
 use crate::config::Config;
 use crate::config::environment::Environment;
 use crate::config::time::deadline_after;
+use crate::messages::control::{Call, CallNumber, ControlMessage};
 use crate::storage::island::publish_island_addresses;
 use crate::storage::links::{addresses_from_file, configured_peers, transport_config};
 use crate::storage::open::OpenError;

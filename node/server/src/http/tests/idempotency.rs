@@ -7,9 +7,9 @@ use axum::http::header::RETRY_AFTER;
 use holm_runtime::cluster::members::{
     Change, ChangeOptions, IncarnationNumber, NewMember, Promotion, StorageKind,
 };
-use holm_runtime::cluster::status::DiskState;
 use holm_runtime::cluster::topology::Member;
 use holm_runtime::handle::NodeInternals;
+use holm_runtime::health::status::DiskState;
 use holm_runtime::state::retries::IDEMPOTENCY_KEYS_MAX;
 
 async fn post(router: &Dispatcher, uri: &str, key: &str, body: &str) -> (u16, Value) {

@@ -2,9 +2,9 @@
 //! [`parse_families`], and the values of the peer metrics.
 
 use super::*;
-use holm_runtime::cluster::report::{ClusterReport, MemberReport};
-use holm_runtime::cluster::status::{LinksStatus, MemberStatus};
 use holm_runtime::config::metrics::{Metrics, MetricsRecorder};
+use holm_runtime::health::report::{ClusterReport, MemberReport};
+use holm_runtime::health::status::{LinksStatus, MemberStatus};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Returns the status of the leader of a four-member cluster, with one peer for each kind of route.

@@ -7,7 +7,7 @@ use crate::node_sim::faults::Nemesis;
 use crate::node_sim::world::any_node::{AnyNode, with_node};
 use crate::node_sim::world::member::Member;
 use crate::node_sim::world::slow_disk::sync_time;
-use holm_runtime::cluster::write_health::WriteHealth;
+use holm_runtime::health::write_health::WriteHealth;
 use holm_runtime::{DiskState, Loss, Role};
 use std::collections::BTreeMap;
 use std::fmt;

@@ -4,12 +4,12 @@
 //! announcement expires, which is the worst case.
 
 use super::*;
-use crate::cluster::control::ControlMessage;
 use crate::cluster::members::StorageKind;
 use crate::cluster::topology::Topology;
 use crate::driver::context::options::StartMode;
 use crate::driver::lifecycle::formation::respond;
 use crate::driver::lifecycle::intent::Instructions;
+use crate::messages::control::ControlMessage;
 use holm_raft_core::{EntryId, Incarnation, Index, MemberId, SnapshotMeta, Term};
 use std::collections::HashSet;
 

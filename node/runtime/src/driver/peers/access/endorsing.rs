@@ -5,11 +5,11 @@
 //! A witness neither issues nor receives chains, because a chain does not state its subject's kind.
 
 use super::{IndexedConfiguration, witness_node};
-use crate::cluster::control::ControlMessage;
-use crate::cluster::endorsement::{Chain, Party};
 use crate::cluster::member_info::epoch_of;
 use crate::driver::context::Context;
 use crate::driver::peers::overviews::Overviews;
+use crate::messages::control::ControlMessage;
+use crate::messages::endorsement::{Chain, Party};
 use crate::storage::endorsements::{EndorsementRecord, FILE_NAME};
 use crate::storage::member_files::Update;
 use holm_raft_core::{Body, Configuration, Index, MemberId, Message, NodeId, bug};

@@ -14,9 +14,6 @@
 
 use super::{PeerAccess, witness_node};
 use crate::cluster::capabilities::Capability;
-use crate::cluster::control::ControlMessage;
-use crate::cluster::endorsement::{Credential, Introduction, Party};
-use crate::cluster::join_protocol::{JoinRequest, JoinResponse, decode, encode};
 use crate::cluster::member_info::{MemberInfo, epoch_of};
 use crate::cluster::topology::Member;
 use crate::compat::join_requests::RefusalCause;
@@ -24,6 +21,9 @@ use crate::config::time::millis;
 use crate::driver::context::Context;
 use crate::driver::context::schedule::RateLimit;
 use crate::driver::peers::removal_check::non_member_identity;
+use crate::messages::control::ControlMessage;
+use crate::messages::endorsement::{Credential, Introduction, Party};
+use crate::messages::join_protocol::{JoinRequest, JoinResponse, decode, encode};
 use crate::storage::links::{addresses_from_file, peer_for_member, peers_from_file};
 use holm_raft_core::{Incarnation, Index, MemberId, NodeId, bug};
 use holm_transport::{

@@ -1,14 +1,14 @@
 //! Tests which members may connect when their logs contain different configurations.
 
 use super::{IndexedConfiguration, PeerAccess, VouchResult};
-use crate::cluster::endorsement::{Chain, Credential, Party};
-use crate::cluster::join_protocol::{JoinRequest, JoinResponse, decode, encode};
 use crate::cluster::member_info::MemberInfo;
 use crate::cluster::members::{Change, IncarnationNumber, NewMember, Promotion, StorageKind};
-use crate::cluster::status::Status;
 use crate::cluster::topology::Topology;
 use crate::config::Listen;
 use crate::handle::Node;
+use crate::health::status::Status;
+use crate::messages::endorsement::{Chain, Credential, Party};
+use crate::messages::join_protocol::{JoinRequest, JoinResponse, decode, encode};
 use crate::storage::endorsements::EndorsementRecord;
 use crate::storage::member_files::MemberFiles;
 use crate::testing::{

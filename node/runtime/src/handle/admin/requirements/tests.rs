@@ -2,12 +2,12 @@
 
 use super::*;
 use crate::Node;
-use crate::cluster::diagnosis::Problem;
-use crate::cluster::error_cause::ErrorCause;
-use crate::cluster::join_protocol::JoinResponse;
 use crate::cluster::members::{Change, Promotion};
 use crate::handle::ProposeOptions;
 use crate::handle::join::server::check_build;
+use crate::health::diagnosis::Problem;
+use crate::health::error_cause::ErrorCause;
+use crate::messages::join_protocol::JoinResponse;
 use crate::testing::{Cluster, Medium, wait_for_status, wait_until};
 use holm_store::store::{Store, Transaction};
 use tokio::time::sleep;

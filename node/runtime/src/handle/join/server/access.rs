@@ -5,12 +5,12 @@
 //! connected data member confirms that.
 
 use super::{Requester, decrypt_ticket, forward, forward_to, joined_members};
-use crate::cluster::join_protocol::{JoinResponse, ResponseKey, consumer_id, encode};
 use crate::config::access::ReportedRules;
 use crate::handle::Handle;
 use crate::handle::join::TicketKind;
 use crate::handle::join::access::rules_context;
 use crate::handle::writes::tickets::Ticket;
+use crate::messages::join_protocol::{JoinResponse, ResponseKey, consumer_id, encode};
 use std::time::Duration;
 
 /// How long a member waits for the other members' statuses.

@@ -1,16 +1,16 @@
 //! Tests with a scripted witness, which records all that it receives and sends what it likes.
 
 use super::{MARKER, WITNESS, files, find, has_key, key, open_log, two_sites, write};
-use crate::cluster::control::{Call, CallNumber, ControlMessage, RepairOffer, RpcResponse};
-use crate::cluster::endorsement::{Chain, Credential, Party};
-use crate::cluster::join_protocol::{JoinRequest, JoinResponse, decode, encode};
 use crate::cluster::member_info::{MemberInfo, epoch_of};
 use crate::cluster::members::{Attempt, Change, LeaderRequest};
-use crate::cluster::status::Status;
 use crate::cluster::topology::Member;
 use crate::compat::join_requests::OTHER_VERSION;
 use crate::driver::non_member_identity;
 use crate::handle::join::{JoinTicket, join};
+use crate::health::status::Status;
+use crate::messages::control::{Call, CallNumber, ControlMessage, RepairOffer, RpcResponse};
+use crate::messages::endorsement::{Chain, Credential, Party};
+use crate::messages::join_protocol::{JoinRequest, JoinResponse, decode, encode};
 use crate::storage::links::{peers_from_file, transport_config};
 use crate::testing::{Cluster, Medium, TIMEOUT, key_pair, wait_for_status, wait_until};
 use crate::{Node, Role};

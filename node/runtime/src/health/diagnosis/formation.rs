@@ -2,9 +2,9 @@
 //! storage of a quorum.
 
 use super::{Cluster, Problem, ProblemCode, Severity, name_members, recovered_epoch};
-use crate::cluster::description::{SPLIT_HINT, describe_split, distinct_clusters};
 use crate::cluster::member_info::placeholder_incarnation;
-use crate::cluster::status::{Role, Status};
+use crate::health::description::{SPLIT_HINT, describe_split, distinct_clusters};
+use crate::health::status::{Role, Status};
 use holm_raft_core::bug;
 use holm_transport::Epoch;
 

@@ -3,9 +3,9 @@
 use super::capacity;
 use super::deliveries;
 use super::{Cluster, Problem, ProblemCode, Severity, has_route, last_error, recovered_epoch};
-use crate::cluster::error_cause::ErrorCause;
-use crate::cluster::report::Counters;
-use crate::cluster::status::{DiskState, MemberStatus, Role, Status};
+use crate::health::error_cause::ErrorCause;
+use crate::health::report::Counters;
+use crate::health::status::{DiskState, MemberStatus, Role, Status};
 
 /// The number of entries by which a member that makes progress may be behind the leader.
 const LAG_ENTRIES_MAX: u64 = 10_000;

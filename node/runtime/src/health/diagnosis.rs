@@ -23,11 +23,11 @@ pub use members::{DUPLICATE_DATA_HINT, describe_duplicate_data};
 pub use problem::{Diagnosis, Problem, ProblemCode, Severity, Verdict};
 pub use survey::{Survey, authority};
 
-use crate::cluster::fault_tolerance::{FaultTolerance, ONE_SITE_ONLY};
 use crate::cluster::members::MemberRole;
-use crate::cluster::report::{ClusterReport, Counters, MemberReport};
-use crate::cluster::status::{MemberStatus, Role, Status};
-use crate::cluster::witness::{WitnessState, WitnessStatus};
+use crate::health::fault_tolerance::{FaultTolerance, ONE_SITE_ONLY};
+use crate::health::report::{ClusterReport, Counters, MemberReport};
+use crate::health::status::{MemberStatus, Role, Status};
+use crate::health::witness::{WitnessState, WitnessStatus};
 use std::collections::BTreeMap;
 use std::time::SystemTime;
 

@@ -2,8 +2,8 @@
 
 use super::{Cluster, Problem, ProblemCode, Severity, peer};
 use crate::cluster::members::MemberRole;
-use crate::cluster::status::{DiskState, DiskStatus, Status};
-use crate::cluster::write_health::{OUTAGE_MS_MIN, WriteHealth};
+use crate::health::status::{DiskState, DiskStatus, Status};
+use crate::health::write_health::{OUTAGE_MS_MIN, WriteHealth};
 use holm_raft_core::bug;
 use std::time::Duration;
 

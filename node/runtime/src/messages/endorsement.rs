@@ -239,8 +239,8 @@ impl Chain {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cluster::join_protocol::{JoinRequest, encode};
     use crate::cluster::topology::Topology;
+    use crate::messages::join_protocol::{JoinRequest, encode};
     use holm_raft_core::{Incarnation, NodeId};
     use holm_transport::NON_MEMBER_REQUEST_BYTES_MAX;
 

@@ -108,7 +108,7 @@ fn decode_body(buffer: &mut Bytes) -> Option<Body> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cluster::control::ControlMessage;
+    use crate::messages::control::ControlMessage;
 
     #[test]
     fn batch_matches_golden_bytes() {

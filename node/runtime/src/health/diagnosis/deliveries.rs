@@ -1,7 +1,7 @@
 //! Finds the deliveries of events that make no progress.
 
 use super::{Problem, ProblemCode, Severity};
-use crate::cluster::report::MemberReport;
+use crate::health::report::MemberReport;
 
 /// The wait after which a delivery is stalled. It allows for a restart of the receiver.
 const STALL_MS: u64 = 60_000;

@@ -1,9 +1,9 @@
 //! Finds the members that can't reach each other as they should.
 
 use super::{Cluster, Problem, ProblemCode, Severity, is_unrouted, last_error, name_members, peer};
-use crate::cluster::error_cause::ErrorCause;
-use crate::cluster::route::Route;
-use crate::cluster::status::{Role, Status};
+use crate::health::error_cause::ErrorCause;
+use crate::health::route::Route;
+use crate::health::status::{Role, Status};
 use std::collections::BTreeSet;
 
 impl<'a> Cluster<'a> {

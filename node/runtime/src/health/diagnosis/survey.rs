@@ -1,9 +1,9 @@
 //! [`Survey`], the input of a diagnosis.
 
-use crate::cluster::certificate::CertificateStatus;
-use crate::cluster::report::{ClusterReport, Counters, MemberReport};
-use crate::cluster::status::{Role, Status};
-use crate::cluster::versions::MemberVersion;
+use crate::health::certificate::CertificateStatus;
+use crate::health::report::{ClusterReport, Counters, MemberReport};
+use crate::health::status::{Role, Status};
+use crate::health::versions::MemberVersion;
 use std::collections::BTreeMap;
 
 /// The report of a cluster, and what only a client outside the cluster knows.

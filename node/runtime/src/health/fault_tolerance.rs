@@ -7,10 +7,10 @@
 #[cfg(test)]
 mod tests;
 
-use super::member_info::MemberInfo;
-use super::members::StorageKind;
 use super::status::Status;
-use super::topology::{Member, Topology};
+use crate::cluster::member_info::MemberInfo;
+use crate::cluster::members::StorageKind;
+use crate::cluster::topology::{Member, Topology};
 use holm_raft_core::{Configuration, MemberRole, bug};
 use holm_topology::reach::{LinkGraph, reachable};
 use serde::{Deserialize, Serialize};

@@ -1,9 +1,9 @@
 //! Finds a built-in store or a disk that is full, or nearly so.
 
 use super::{Problem, ProblemCode, Severity};
-use crate::cluster::disk_space::DiskSpace;
-use crate::cluster::report::MemberReport;
-use crate::cluster::status::DiskState;
+use crate::health::disk_space::DiskSpace;
+use crate::health::report::MemberReport;
+use crate::health::status::DiskState;
 use holm_state::usage::StoreUsage;
 
 /// The size of the largest value that the HTTP API accepts.

@@ -1,21 +1,21 @@
 //! What a member reports about itself, and the reports of a whole cluster. The types serialize as
 //! the responses to `GET /v1/status` and `GET /v1/cluster`, and deserialize those of any release.
 
-use crate::cluster::access::AccessSummary;
-use crate::cluster::certificate::CertificateStatus;
-use crate::cluster::delivery::DeliveryReport;
-use crate::cluster::description::ClusterDescription;
-use crate::cluster::disk_space::DiskSpace;
-use crate::cluster::error_cause::{ErrorCause, MemberCause};
-use crate::cluster::fault_tolerance::{FaultTolerance, Situation};
 use crate::cluster::members::{IncarnationNumber, MemberRole};
 use crate::cluster::placement::Placement;
 use crate::cluster::problem::StateProblem;
-use crate::cluster::status::Status;
-use crate::cluster::timeouts::Timeouts;
-use crate::cluster::versions::Versions;
-use crate::cluster::witness::WitnessStatus;
-use crate::cluster::write_health::WriteHealth;
+use crate::health::access::AccessSummary;
+use crate::health::certificate::CertificateStatus;
+use crate::health::delivery::DeliveryReport;
+use crate::health::description::ClusterDescription;
+use crate::health::disk_space::DiskSpace;
+use crate::health::error_cause::{ErrorCause, MemberCause};
+use crate::health::fault_tolerance::{FaultTolerance, Situation};
+use crate::health::status::Status;
+use crate::health::timeouts::Timeouts;
+use crate::health::versions::Versions;
+use crate::health::witness::WitnessStatus;
+use crate::health::write_health::WriteHealth;
 use holm_state::usage::StoreUsage;
 use serde::{Deserialize, Serialize, Serializer};
 use std::cmp::Reverse;

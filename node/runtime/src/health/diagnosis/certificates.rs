@@ -1,7 +1,7 @@
 //! Finds the certificates that expire soon or are invalid.
 
 use super::{Problem, ProblemCode, Severity, Survey};
-use crate::cluster::certificate::{CertificateStatus, PLAUSIBLE_FROM};
+use crate::health::certificate::{CertificateStatus, PLAUSIBLE_FROM};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 /// The time before the expiry from which a certificate causes a warning.

@@ -1,6 +1,6 @@
 //! The earlier counters with which a member compares each new report of its cluster.
 
-use crate::cluster::report::Baseline;
+use crate::health::report::Baseline;
 
 /// The ages at which counters serve as a baseline. In less time, no progress can be expected.
 const AGES_MS: std::ops::Range<u64> = 2_000..300_000;
@@ -30,8 +30,8 @@ impl Baselines {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cluster::report::Counters;
-    use crate::cluster::status::Status;
+    use crate::health::report::Counters;
+    use crate::health::status::Status;
 
     #[test]
     fn baseline_is_neither_too_new_nor_too_old() {

@@ -6,9 +6,9 @@
 //! The witness can't answer the first two, and forwards them to a data member. They are
 //! authenticated end to end, with the ticket or with the keys of the two members.
 
-use crate::cluster::description::ClusterDescription;
-use crate::cluster::endorsement::{Credential, mac};
 use crate::cluster::topology::Link;
+use crate::health::description::ClusterDescription;
+use crate::messages::endorsement::{Credential, mac};
 use holm_raft_core::{Incarnation, MemberId, NodeId};
 use holm_state::digest;
 use holm_transport::{Epoch, PublicKey};

@@ -2,7 +2,7 @@
 //! closed as its most open member.
 
 use super::{Cluster, Problem, ProblemCode, Severity, name_members};
-use crate::cluster::access::AccessSummary;
+use crate::health::access::AccessSummary;
 use std::collections::BTreeMap;
 
 /// The access rules of some members, by id.

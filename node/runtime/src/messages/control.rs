@@ -43,11 +43,11 @@ mod overview;
 
 pub(crate) use overview::Overview;
 
-use crate::cluster::endorsement::{Chain, Introduction};
 use crate::cluster::members::{LeaderRequest, LeaderResponse, StorageKind};
-use crate::cluster::message_batch::MessageBatch;
-use crate::cluster::origin::{Fingerprint, Origin};
 use crate::compat::releases::QUERY;
+use crate::messages::endorsement::{Chain, Introduction};
+use crate::messages::message_batch::MessageBatch;
+use crate::messages::origin::{Fingerprint, Origin};
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use holm_raft_core::{
     Announcement, Boot, Configuration, Entry, EntryId, EntryKind, Index, LogTime, NodeId, Report,
