@@ -24,6 +24,8 @@ pub mod state;
 pub mod storage;
 #[cfg(all(any(test, feature = "testing"), not(madsim)))]
 pub mod testing;
+#[cfg(all(test, not(madsim)))]
+mod tests;
 
 // The `bug!` macro expects the mutations at `crate::mutation`.
 use holm_state::mutation;

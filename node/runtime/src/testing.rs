@@ -24,7 +24,7 @@ pub mod public;
 pub use admission::{admit, admit_alone};
 pub use errors::{every_error, every_problem_code};
 pub use holm_transport::memory_network::{MemoryNetwork, Shape};
-pub use machine::{Medium, VirtualClock};
+pub use machine::{Medium, VirtualClock, copy_directory};
 
 use crate::cluster::members::{Change, NewMember, StorageKind};
 use crate::cluster::topology::{Island, Member, Topology};

@@ -1,12 +1,11 @@
 //! Tests of members whose files are corrupted or rolled back to an older copy, as HTTP clients see
 //! them. No acknowledged write is lost silently, and no member serves a diverged history.
 
-use crate::support::copy_directory;
 use axum::body::{Body, to_bytes};
 use axum::http::Request;
 use holm::status::{Role, Status};
 use holm::store::{Command, Store};
-use holm_runtime::testing::{Cluster, Medium, wait_for_status};
+use holm_runtime::testing::{Cluster, Medium, copy_directory, wait_for_status};
 use std::fs;
 use std::ops::Range;
 use std::os::unix::fs::FileExt;

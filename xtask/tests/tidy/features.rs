@@ -24,10 +24,13 @@ fn tests_of_each_crate_share_their_features() {
     let whole = libraries(".", "normal,dev");
 
     for (directory, _) in CRATES.iter().filter(|(name, _)| !without_shared_tests.contains(name)) {
+        // A crate that enabled its own features would be compiled twice after each edit.
+        let tested = format!("({})", root().join(directory).display());
         // `holm` only re-exports, and the simulator's tests use it without the server.
+        let is_exempt = |line: &str| line.contains(&tested) || line.starts_with("holm ");
+
         let own = libraries(directory, "normal,dev");
-        let other: Vec<_> =
-            own.difference(&whole).filter(|line| !line.starts_with("holm ")).collect();
+        let other: Vec<_> = own.difference(&whole).filter(|line| !is_exempt(line)).collect();
         assert!(other.is_empty(), "{directory} lacks features, see test-features/: {other:#?}");
     }
 }

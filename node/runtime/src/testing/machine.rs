@@ -132,6 +132,15 @@ impl Machine {
     }
 }
 
+/// Replaces the directory `to` with a copy of `from`.
+pub fn copy_directory(from: &Path, to: &Path) {
+    let _ = std::fs::remove_dir_all(to);
+    std::fs::create_dir(to).unwrap();
+    for entry in std::fs::read_dir(from).unwrap().map(Result::unwrap) {
+        std::fs::copy(entry.path(), to.join(entry.file_name())).unwrap();
+    }
+}
+
 /// Returns the value of the environment variable `TEST_SEED`, or else 0.
 pub(super) fn default_seed() -> u64 {
     let Some(text) = std::env::var_os("TEST_SEED") else { return 0 };

@@ -1,1 +1,1 @@
-../../../../node/tests/library/bank.rs
+../../../../node/runtime/src/tests/bank.rs

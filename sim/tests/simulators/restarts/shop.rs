@@ -1,1 +1,1 @@
-../../../../node/tests/library/shop.rs
+../../../../node/runtime/src/tests/shop.rs

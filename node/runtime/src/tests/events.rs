@@ -1,0 +1,213 @@
+//! Tests of `Node::subscribe` and `Node::deliver`. The node simulator covers crashes and restores.
+
+use crate::health::diagnosis::ProblemCode;
+use crate::testing::{Cluster, wait_until};
+use crate::{Node, Outbox, StateMachine, Stop};
+use holm_state::outbox::read::GapCause;
+use serde::{Deserialize, Serialize};
+use std::time::Duration;
+use tokio::sync::mpsc;
+use tokio::time::{sleep, timeout};
+
+/// Longer than any timeout or backoff.
+const LONG: Duration = Duration::from_secs(15);
+
+#[derive(Clone, Default, Serialize, Deserialize)]
+struct Feed(Outbox<char>);
+
+#[derive(Serialize, Deserialize)]
+enum Command {
+    Publish(char),
+    Delivered(u64),
+}
+
+impl StateMachine for Feed {
+    type Command = Command;
+    type Reply = ();
+    type Snapshot = Self;
+
+    fn apply(&mut self, command: Command) {
+        match command {
+            Command::Publish(letter) => {
+                self.0.push(letter);
+            }
+            Command::Delivered(position) => self.0.acknowledge(position),
+        }
+    }
+
+    fn snapshot(&self) -> Self {
+        self.clone()
+    }
+
+    fn restore(snapshot: Self) -> Self {
+        snapshot
+    }
+}
+
+async fn publish(node: &Node<Feed>, letters: &str) {
+    for letter in letters.chars() {
+        node.propose(Command::Publish(letter)).await.unwrap();
+    }
+}
+
+async fn wait_for_delivery(node: &Node<Feed>) {
+    wait_until(async || node.read(|feed| feed.0.pending()).await == Ok(0)).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn subscription_on_lagging_member_waits() {
+    let cluster = Cluster::<Feed>::start(3).await;
+    let [leader, follower, _] = cluster.leader_and_followers().await;
+    cluster.isolate(follower);
+    publish(&cluster[leader], "abc").await;
+
+    let mut events = cluster[follower].subscribe(|feed| &feed.0, 2).unwrap();
+    assert!(timeout(LONG, events.next()).await.is_err());
+
+    cluster.heal();
+    assert_eq!(events.next().await.unwrap().unwrap().value, 'c');
+
+    cluster[follower].shutdown().await;
+    assert_eq!(events.next().await, None);
+}
+
+#[tokio::test(start_paused = true)]
+async fn waiting_subscription_does_not_keep_member_running() {
+    let mut cluster = Cluster::<Feed>::start(3).await;
+    cluster.isolate(1);
+    let status = cluster[1].status();
+
+    let mut events = cluster[1].subscribe(|feed| &feed.0, 1).unwrap();
+    assert!(timeout(cluster[1].request_timeout() / 2, events.next()).await.is_err());
+
+    drop(cluster.take(1));
+    wait_until(async || status.borrow().stopped.is_some()).await;
+    assert_eq!(events.next().await, None);
+}
+
+#[tokio::test(start_paused = true)]
+async fn subscription_after_unknown_position_reports_gap() {
+    let cluster = Cluster::<Feed>::start(1).await;
+    publish(&cluster[1], "a").await;
+
+    let mut events = cluster[1].subscribe(|feed| &feed.0, u64::MAX).unwrap();
+    assert_eq!(events.next().await.unwrap().unwrap_err().cause, GapCause::UnknownPosition);
+    assert_eq!(events.next().await.unwrap().unwrap().value, 'a');
+}
+
+#[tokio::test(start_paused = true)]
+async fn delivery_retries_and_then_writes_nothing() {
+    let cluster = Cluster::<Feed>::start(1).await;
+    let node = &cluster[1];
+    publish(node, "ab").await;
+
+    let (sender, mut calls) = mpsc::unbounded_channel();
+    let mut attempt = 0;
+    let delivery = tokio::spawn(node.deliver(
+        |feed| &feed.0,
+        Command::Delivered,
+        move |batch| {
+            sender.send(batch.into_iter().map(|event| event.value).collect::<String>()).unwrap();
+            attempt += 1;
+            async move {
+                match attempt {
+                    1 => Err("the receiver is down".into()),
+                    2 => panic!("a bug in the handler"),
+                    _ => Ok(()),
+                }
+            }
+        },
+    ));
+    wait_for_delivery(node).await;
+
+    let applied = async || node.read_local(|_| ()).await.unwrap().index;
+    let before = applied().await;
+    sleep(LONG).await;
+    assert_eq!(applied().await, before);
+
+    node.shutdown().await;
+    assert!(matches!(delivery.await, Ok(Stop::Shutdown)));
+    assert_eq!(Vec::from_iter(std::iter::from_fn(|| calls.try_recv().ok())), ["a", "a", "a", "b"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn delivery_follows_the_leadership() {
+    let cluster = Cluster::<Feed>::start(3).await;
+    let [first, second, _] = cluster.leader_and_followers().await;
+
+    // No call returns, so each leader receives the same event.
+    let (sender, mut calls) = mpsc::unbounded_channel();
+    for id in [first, second] {
+        let sender = sender.clone();
+        tokio::spawn(cluster[id].deliver(
+            |feed| &feed.0,
+            Command::Delivered,
+            move |batch| {
+                sender.send((id, batch.events[0].value)).unwrap();
+                std::future::pending()
+            },
+        ));
+    }
+    publish(&cluster[first], "a").await;
+    assert_eq!(calls.recv().await, Some((first, 'a')));
+
+    for (from, to) in [(first, second), (second, first)] {
+        cluster[from].transfer(Some(to)).await.unwrap();
+        assert_eq!(calls.recv().await, Some((to, 'a')));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn delivery_works_when_subscribers_hold_all_watches() {
+    let cluster = Cluster::<Feed>::new(1).with_options(|_, builder| builder.watches_max(1));
+    let cluster = cluster.started().await;
+    let node = &cluster[1];
+    let mut events = node.subscribe(|feed| &feed.0, 0).unwrap();
+
+    tokio::spawn(node.deliver(|feed| &feed.0, Command::Delivered, |_| async { Ok(()) }));
+    publish(node, "a").await;
+    wait_for_delivery(node).await;
+    assert_eq!(events.next().await.unwrap().unwrap().value, 'a');
+}
+
+#[tokio::test(start_paused = true)]
+async fn batches_adapt_to_limited_receiver() {
+    let cluster = Cluster::<Feed>::start(1).await;
+    publish(&cluster[1], "abcdefg").await;
+
+    let (sender, mut sizes) = mpsc::unbounded_channel();
+    tokio::spawn(cluster[1].deliver(
+        |feed| &feed.0,
+        Command::Delivered,
+        move |batch| {
+            sender.send(batch.events.len()).unwrap();
+            std::future::ready(if batch.events.len() < 4 { Ok(()) } else { Err("too many".into()) })
+        },
+    ));
+    wait_for_delivery(&cluster[1]).await;
+
+    assert_eq!(Vec::from_iter(std::iter::from_fn(|| sizes.try_recv().ok())), [1, 2, 4, 2, 2]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn persistent_failure_is_problem_until_events_are_acknowledged() {
+    let cluster = Cluster::<Feed>::start(2).await;
+    let [leader, follower] = cluster.leader_and_followers().await;
+    let problem = async || {
+        let problems = cluster[follower].diagnose().await.problems;
+        problems.into_iter().find(|problem| problem.code == ProblemCode::DeliveryStalled)
+    };
+
+    let refuse = |_| async { Err("refused".into()) };
+    tokio::spawn(cluster[leader].deliver(|feed| &feed.0, Command::Delivered, refuse));
+    publish(&cluster[leader], "abc").await;
+    sleep(LONG).await;
+    assert_eq!(problem().await, None);
+
+    sleep(4 * LONG).await;
+    assert!(problem().await.unwrap().description.ends_with("(3 pending): refused"));
+    assert_eq!(cluster.leader().await, leader);
+
+    cluster[follower].propose(Command::Delivered(3)).await.unwrap();
+    wait_until(async || problem().await.is_none()).await;
+}

@@ -1,0 +1,83 @@
+//! Tests of a cluster in which all disks run out of space.
+
+use crate::health::diagnosis::{ProblemCode, Verdict};
+use crate::store::{Command, Store};
+use crate::testing::Cluster;
+use std::time::Duration;
+use tokio::time::sleep;
+
+const PERIOD: Duration = Duration::from_secs(20);
+
+async fn start() -> Cluster<Store> {
+    Cluster::start_with(3, |config| {
+        config.segment_bytes = 64 << 10;
+        config.command_bytes_max = 1 << 10;
+    })
+    .await
+}
+
+/// Writes until the logs are full.
+async fn fill(cluster: &Cluster<Store>) {
+    (1..=3).for_each(|id| cluster.disk(id).set_capacity(0));
+    let leader = &cluster[cluster.leader().await];
+    while leader.propose(Command::Add { name: "sum".into(), by: 1 }).await.is_ok() {}
+}
+
+#[tokio::test(start_paused = true)]
+async fn low_disk_is_a_problem_before_it_is_full() {
+    let cluster = start().await;
+    cluster.disk(3).set_capacity(4 << 20);
+    sleep(PERIOD).await;
+
+    let diagnosis = cluster[1].diagnose().await;
+    let problems: Vec<_> = diagnosis.problems.iter().map(|it| (it.code, it.node)).collect();
+    assert_eq!(problems, [(ProblemCode::DiskLow, Some(3))]);
+    assert_eq!(diagnosis.verdict, Verdict::Degraded);
+}
+
+#[tokio::test(start_paused = true)]
+async fn read_behind_full_disk_names_the_disk() {
+    let cluster = start().await;
+    let [leader, full, _] = cluster.leader_and_followers().await;
+    cluster.disk(full).set_capacity(0);
+    while cluster[full].status_now().disk.state != crate::DiskState::Full {
+        cluster[leader].propose(Command::Add { name: "sum".into(), by: 1 }).await.unwrap();
+    }
+
+    assert_eq!(cluster[full].read(|_| ()).await, Err(crate::Error::DiskFull));
+    assert!(cluster[full].read_local(|_| ()).await.is_ok());
+}
+
+#[tokio::test(start_paused = true)]
+async fn reads_resume_after_any_restart() {
+    let mut cluster = start().await;
+    for count in [1, 2, 3, 1, 3] {
+        fill(&cluster).await;
+        let ids = cluster.leader_and_followers::<3>().await;
+        ids[..count].iter().for_each(|id| cluster.kill(*id));
+        for id in &ids[..count] {
+            cluster.restart(*id).await;
+        }
+
+        for node in cluster.nodes() {
+            assert_eq!(node.read_within(PERIOD, |_| ()).await, Ok(()), "{count} have restarted");
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn full_members_wake_about_as_rarely_as_others() {
+    let cluster = start().await;
+    let total = || cluster.nodes().flat_map(|node| node.metrics().turns.counts).sum::<u64>();
+    let idle_wake_ups = async || {
+        sleep(PERIOD).await;
+        let before = total();
+        sleep(PERIOD).await;
+        total() - before
+    };
+
+    let usual = idle_wake_ups().await;
+    fill(&cluster).await;
+    let full = idle_wake_ups().await;
+    assert!(full < usual * 5 / 4, "{full} wake-ups instead of {usual}");
+}

@@ -1,0 +1,74 @@
+//! Tests of what an idle member leaves out: wake-ups, and commit notifications without a caller.
+
+use crate::Config;
+use crate::testing::{Cluster, Counter};
+use std::time::Duration;
+use tokio::time::{sleep, timeout};
+
+/// Half of the longest time for which a leader holds back a commit notification.
+const HALF_DELAY: Duration = Duration::from_millis(50);
+/// Members exchange their settings and routes for a while after their start.
+const SETTLING_TIME: Duration = Duration::from_secs(30);
+
+/// Returns a cluster without callers, whose heartbeats are too rare to carry a commit index soon.
+async fn quiet_cluster() -> Cluster<Counter> {
+    let lengthen = |config: &mut Config| {
+        config.heartbeat_ticks = 1_000;
+        config.election_ticks = 2_000;
+    };
+    let cluster = Cluster::<Counter>::new(3).configure(lengthen).started().await;
+    sleep(SETTLING_TIME).await;
+    cluster
+}
+
+#[tokio::test(start_paused = true)]
+async fn idle_member_wakes_few_times_per_second() {
+    const SECONDS: u64 = 100;
+    let cluster = quiet_cluster().await;
+    let wake_ups = |id| cluster[id].metrics().turns.counts.iter().sum::<u64>();
+
+    let before = [1, 2, 3].map(wake_ups);
+    sleep(Duration::from_secs(SECONDS)).await;
+    for (id, before) in (1..).zip(before) {
+        let total = wake_ups(id) - before;
+        assert!(total < 2 * SECONDS, "member {id} woke {total} times");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn follower_without_callers_learns_of_commit_late() {
+    let cluster = quiet_cluster().await;
+    let [leader, follower, _] = cluster.leader_and_followers().await;
+    let commit = |id: u64| cluster[id].status().borrow().commit;
+
+    cluster[leader].propose(1).await.unwrap();
+    sleep(HALF_DELAY).await;
+    assert_eq!(commit(follower) + 1, commit(leader));
+
+    sleep(2 * HALF_DELAY).await;
+    assert_eq!(commit(follower), commit(leader));
+}
+
+#[tokio::test(start_paused = true)]
+async fn waiting_watch_gets_commit_at_once() {
+    let cluster = quiet_cluster().await;
+    let [leader, follower, _] = cluster.leader_and_followers().await;
+    let mut watch = cluster[follower].watch(|sum: &Counter| (sum.0 > 0).then_some(sum.0)).unwrap();
+    assert!(timeout(SETTLING_TIME, watch.next()).await.is_err());
+
+    cluster[leader].propose(1).await.unwrap();
+    assert_eq!(timeout(HALF_DELAY, watch.next()).await, Ok(Some(1)));
+}
+
+#[tokio::test(start_paused = true)]
+async fn first_read_gets_held_commit_at_once() {
+    let cluster = quiet_cluster().await;
+    let [leader, first, second] = cluster.leader_and_followers().await;
+    let applied = cluster[leader].propose_with(1, Default::default()).await.unwrap();
+
+    let read = timeout(HALF_DELAY / 2, cluster[first].read(|sum| sum.0)).await;
+    assert_eq!(read, Ok(Ok(1)));
+
+    let read = timeout(HALF_DELAY / 2, cluster[second].read_from(applied.index, |sum| sum.0)).await;
+    assert_eq!(read.unwrap().unwrap().value, 1);
+}

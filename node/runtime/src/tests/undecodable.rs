@@ -1,0 +1,117 @@
+//! Tests of types that postcard can encode but not decode. Holm rejects or reports such values
+//! early, and no member stops.
+
+use crate::testing::Cluster;
+use crate::{Error, OpenError, ProposeOptions, StateMachine};
+use serde::{Deserialize, Serialize};
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(untagged)]
+enum Value {
+    Number(u64),
+}
+
+#[derive(Clone, Default, Serialize, Deserialize)]
+struct Notes {
+    sum: u64,
+    kept: Vec<Value>,
+}
+
+#[derive(Clone, Serialize, Deserialize)]
+enum Command {
+    Add(u64),
+    AddValue(Value),
+    AnswerWithValue,
+    KeepValue,
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+enum Reply {
+    Sum(u64),
+    Value(Value),
+}
+
+impl StateMachine for Notes {
+    type Command = Command;
+    type Reply = Reply;
+    type Snapshot = Self;
+
+    fn apply(&mut self, command: Command) -> Reply {
+        match command {
+            Command::Add(add) | Command::AddValue(Value::Number(add)) => self.sum += add,
+            Command::AnswerWithValue => {
+                self.sum += 1;
+                return Reply::Value(Value::Number(self.sum));
+            }
+            Command::KeepValue => self.kept.push(Value::Number(self.sum)),
+        }
+        Reply::Sum(self.sum)
+    }
+
+    fn snapshot(&self) -> Self {
+        self.clone()
+    }
+
+    fn restore(snapshot: Self) -> Self {
+        snapshot
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn undecodable_command_is_rejected() {
+    let cluster = Cluster::<Notes>::start(3).await;
+    let undecodable = || Command::AddValue(Value::Number(1));
+    let key = Some("key".into());
+    let keyed = cluster[1].propose_with(undecodable(), ProposeOptions { key, timeout: None }).await;
+    for refused in [
+        cluster[1].propose(undecodable()).await,
+        keyed,
+        cluster[2].client().propose(undecodable()).await,
+    ] {
+        let Err(Error::Encode(why)) = refused else { panic!("{refused:?}") };
+        assert!(why.contains("undecodable::Command can't be decoded"), "{why}");
+        assert!(why.contains("`untagged`") && why.contains("give Holm a plain type"), "{why}");
+    }
+    for (node, sum) in cluster.nodes().zip(1..) {
+        assert_eq!(node.propose(Command::Add(1)).await.unwrap().reply, Reply::Sum(sum));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn undecodable_reply_retry_stops_no_member() {
+    let cluster = Cluster::<Notes>::start(3).await;
+    let options = || ProposeOptions { key: Some("key".into()), timeout: None };
+    let first = cluster[1].propose_with(Command::AnswerWithValue, options()).await.unwrap();
+    assert_eq!(first.reply, Reply::Value(Value::Number(1)));
+    for node in cluster.nodes() {
+        let again = node.propose_with(Command::AnswerWithValue, options()).await;
+        assert!(matches!(again, Err(Error::ReplyLost)), "{again:?}");
+    }
+    for node in cluster.nodes() {
+        assert_eq!(node.read(|notes| notes.sum).await.unwrap(), 1, "it took effect once");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn undecodable_snapshot_never_replaces_log() {
+    let mut cluster = Cluster::<Notes>::new(1).configure(|config| config.snapshot_entries = 5);
+    let node = cluster.open(1).await;
+    node.propose(Command::KeepValue).await.unwrap();
+    for _ in 0..30 {
+        node.propose(Command::Add(1)).await.unwrap();
+    }
+    node.shutdown().await;
+    assert_eq!(node.status().borrow().snapshot, 0);
+    let again = cluster.open(1).await;
+    let read = again.read(|notes| (notes.sum, notes.kept.clone())).await.unwrap();
+    assert_eq!(read, (30, vec![Value::Number(0)]));
+    again.shutdown().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn undecodable_initial_state_fails_open() {
+    let builder = Cluster::<Notes>::new(1).builder(1);
+    let state = Notes { sum: 0, kept: vec![Value::Number(1)] };
+    let Err(OpenError::State(why)) = builder.open(state).await else { panic!("it opened") };
+    assert!(why.contains("undecodable::Notes can't be decoded"), "{why}");
+}
