@@ -491,3 +491,17 @@ fn bench_in_pipe_prints_only_csv() {
     let numbers = row.expect(&out).trim_end().split(',').flat_map(str::parse::<f64>);
     assert_eq!(numbers.count(), 4, "{out}");
 }
+
+#[test]
+fn invalid_log_filter_is_reported() {
+    for (filter, expected) in [
+        ("warning", "holm: HOLM_LOG: `warning` is treated as a target, not a level; use error, "),
+        ("holm=loud", "; using info; use error, warn, "),
+        ("warn,holm=debug", ""),
+        ("", ""),
+    ] {
+        let text = holm("serve --config /none").env("HOLM_LOG", filter).fails(2, expected).stderr;
+        let lines = if expected.is_empty() { 1 } else { 2 };
+        assert!(text.lines().count() == lines && text.contains("/none: cannot be read"), "{text}");
+    }
+}

@@ -13,7 +13,6 @@ mod claims;
 mod cluster;
 mod command_line;
 mod compaction;
-mod config_errors;
 mod corruption;
 mod couriers;
 mod data_directories;

@@ -1,9 +1,8 @@
 //! Errors in configuration files. Each message names the file, the key, the line if it is known,
 //! and a hint.
 
-use crate::support::{Run, holm};
-use holm::config::{Security, VerifyLog};
-use holm::server::file::{Overrides, ServeConfig, Storage};
+use crate::file::{Overrides, ServeConfig, Storage};
+use holm_runtime::{Security, VerifyLog};
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -268,20 +267,6 @@ fn smart_quotes_and_cr_are_reported() {
     let overrides = Overrides { listen: Some("127.0.0.1:7600\r".into()), ..Overrides::default() };
     let config = load(VALID_CONFIG, &overrides).expect("sound");
     assert_eq!(config.listen.as_deref(), Some("127.0.0.1:7600"));
-}
-
-#[test]
-fn invalid_log_filter_is_reported() {
-    for (filter, expected) in [
-        ("warning", "holm: HOLM_LOG: `warning` is treated as a target, not a level; use error, "),
-        ("holm=loud", "; using info; use error, warn, "),
-        ("warn,holm=debug", ""),
-        ("", ""),
-    ] {
-        let text = holm("serve --config /none").env("HOLM_LOG", filter).fails(2, expected).stderr;
-        let lines = if expected.is_empty() { 1 } else { 2 };
-        assert!(text.lines().count() == lines && text.contains("/none: cannot be read"), "{text}");
-    }
 }
 
 #[test]
