@@ -20,6 +20,7 @@ mod errors;
 mod idle_network;
 mod machine;
 pub mod public;
+pub mod survey;
 
 pub use admission::{admit, admit_alone};
 pub use errors::{every_error, every_problem_code};

@@ -15,6 +15,8 @@ mod links;
 mod members;
 mod problem;
 mod survey;
+#[cfg(all(test, not(madsim)))]
+mod tests;
 mod writes;
 
 pub use capacity::describe_store;
