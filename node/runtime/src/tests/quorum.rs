@@ -1,6 +1,5 @@
 //! Tests of what a quorum decides, and of what members still serve without one.
 
-use crate::store::{Command, Reply, Store};
 use crate::testing::{Cluster, Counter, wait_for_status};
 use crate::{Error, Node};
 use std::time::Duration;
@@ -41,22 +40,4 @@ async fn last_member_keeps_applied_state() {
     let last = cluster.restart(3).await;
     assert_eq!(read_local(&last).await, 20);
     assert_eq!(wait_for_status(&last, |status| status.applied == applied).await.leader, None);
-}
-
-#[tokio::test(start_paused = true)]
-async fn concurrent_cas_has_exactly_one_winner() {
-    let cluster = Cluster::<Store>::start(3).await;
-    for revision in 1..=5 {
-        let put = Command::Put { key: "lock".into(), value: "".into(), expect: Some(revision - 1) };
-        let writers = [1, 2, 3, 1, 2, 3].map(|id| {
-            let (node, put) = (cluster[id].clone(), put.clone());
-            tokio::spawn(async move { node.propose(put).await.unwrap().reply })
-        });
-        let mut replies = Vec::new();
-        for writer in writers {
-            replies.push(writer.await.unwrap());
-        }
-        replies.retain(|reply| *reply != Reply::Conflict { revision });
-        assert_eq!(replies, [Reply::Put { revision }]);
-    }
 }

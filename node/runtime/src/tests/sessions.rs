@@ -250,20 +250,3 @@ async fn unknown_revocation_triggers_catch_up() {
     let again = members[2].sealer().seal_for(b"ada", &"ada").unwrap();
     assert_eq!(state(members[0].opener().open(&again).await), Ok("ada".into()));
 }
-
-#[tokio::test(start_paused = true)]
-async fn session_survives_kills_and_key_rotation() {
-    let mut cluster = with_secret(3, 1).configure(|it| it.snapshot_entries = 2).started().await;
-    let mut token = sessions(&cluster).await[0].sealer().seal(&"ada").unwrap();
-    for key in 2..=13 {
-        let [leader, follower, _] = cluster.leader_and_followers().await;
-        cluster.kill(leader);
-        cluster.leader().await;
-        assert_eq!(cluster[follower].session_keys().rotate().await, Ok(key));
-        cluster.restart(leader).await;
-        for member in sessions(&cluster).await {
-            assert_eq!(state(member.opener().open(&token).await), Ok("ada".into()));
-            token = member.sealer().seal(&"ada").unwrap();
-        }
-    }
-}

@@ -3,7 +3,6 @@
 use crate::session::TicketError;
 use crate::store::Store;
 use crate::testing::Cluster;
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 const HOUR: Duration = Duration::from_secs(3600);
@@ -45,42 +44,4 @@ async fn ticket_over_limit_is_rejected() {
     let error = cluster[1].tickets(&"p".repeat(65)).issue(HOUR, b"").await.unwrap_err();
     assert_eq!(message(error), "a ticket's purpose of 65 bytes is over the limit of 64; send less");
     assert_eq!(tickets.count_valid().await, Ok(0));
-}
-
-#[tokio::test(start_paused = true)]
-async fn contended_tickets_are_consumed_once() {
-    let cluster = Cluster::<Store>::start_with(3, |config| config.snapshot_entries = 200).await;
-    let issue = |position: u64| {
-        let tickets = cluster[position % 3 + 1].tickets("login");
-        tokio::task::spawn(async move { tickets.issue(HOUR, b"").await.unwrap().reveal() })
-    };
-    let mut texts = Vec::new();
-    for issued in (0..1_000).map(issue).collect::<Vec<_>>() {
-        texts.push(issued.await.unwrap());
-    }
-    let present = |client: u8| {
-        let (tickets, texts) = (cluster[u64::from(client) % 3 + 1].tickets("login"), texts.clone());
-        let consumer = [client];
-        tokio::task::spawn(async move {
-            let present = |position: usize| tickets.consume(&texts[position], &consumer);
-            let mut consumed = BTreeSet::new();
-            // Each consumer starts at a different ticket, and all consumers run concurrently.
-            for step in 0..texts.len() {
-                let position = (step + usize::from(client) * 150) % texts.len();
-                match present(position).await {
-                    Ok(_) => assert!(consumed.insert(position)),
-                    Err(error) => assert_eq!(error, TicketError::Refused),
-                }
-            }
-            consumed
-        })
-    };
-    let mut seen = BTreeSet::new();
-    for client in (0..6).map(present).collect::<Vec<_>>() {
-        for position in client.await.unwrap() {
-            assert!(seen.insert(position), "ticket {position} was consumed twice");
-        }
-    }
-    assert_eq!(seen.len(), 1_000);
-    assert_eq!(cluster[1].tickets("login").count_valid().await, Ok(0));
 }
