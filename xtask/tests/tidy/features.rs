@@ -31,7 +31,10 @@ fn tests_of_each_crate_share_their_features() {
 
         let own = libraries(directory, "normal,dev");
         let other: Vec<_> = own.difference(&whole).filter(|line| !is_exempt(line)).collect();
-        assert!(other.is_empty(), "{directory} lacks features, see test-features/: {other:#?}");
+        assert!(
+            other.is_empty(),
+            "{directory} lacks features, see xtask/test-features: {other:#?}"
+        );
     }
 }
 
