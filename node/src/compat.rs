@@ -59,6 +59,11 @@ pub(crate) mod root {
     pub type Latest<'a, K, V> = crate::TableEntry<'a, K, V>;
 }
 
+pub(crate) mod status {
+    #[doc(hidden)]
+    pub use crate::status::StateComparison as Verdict;
+}
+
 pub(crate) mod rendezvous {
 
     #[doc(hidden)]

@@ -341,9 +341,12 @@ pub mod status {
     #[doc(inline)]
     pub use holm_runtime::{
         DiskState, DiskStatus, Distribution, FaultTolerance, LinksStatus, Loss, MemberStatus,
-        MemberVerdict, Metrics, PeerTimeouts, Role, SnapshotReport, StateProblem, Status, Timeouts,
-        Verdict, Verification, WitnessState, WitnessStatus,
+        MemberVerdict, Metrics, PeerTimeouts, Role, SnapshotReport, StateComparison, StateProblem,
+        Status, Timeouts, Verification, WitnessState, WitnessStatus,
     };
+
+    #[doc(hidden)]
+    pub use crate::compat::status::*;
 }
 
 #[doc(hidden)]

@@ -45,8 +45,8 @@ const CRATES: [(&str, &[&str]); 17] = [
 const LAYERS: [(&str, &str); 4] = [
     (
         "node/runtime/src/",
-        "testing fuzzing services rendezvous session handle driver storage state config messages \
-         health cluster",
+        "testing fuzzing store_methods rendezvous session handle driver storage state \
+         config messages health cluster",
     ),
     (
         "sim/src/",
@@ -202,14 +202,14 @@ fn modules_import_only_lower_layers() {
 
 #[test]
 fn generic_node_does_not_name_the_store() {
-    let exempt = ["services/store", "lib.rs", "compat.rs", "fuzzing", "testing"];
+    let exempt = ["store_methods", "lib.rs", "compat.rs", "fuzzing", "testing"];
     for (name, text) in sources().iter().filter(|(name, _)| !name.contains("/tests")) {
         let Some(path) = name.strip_prefix("node/runtime/src/") else { continue };
         let code = shipped(text).replace("crate::store", "holm_store");
         let mut words = code.split(|char: char| !char.is_alphanumeric() && char != '_');
         let names_store = words.any(|word| word == "Store" || word == "holm_store");
         let is_exempt = exempt.iter().any(|prefix| path.starts_with(prefix));
-        assert!(!names_store || is_exempt, "{name} names the store: use a hook or services/store");
+        assert!(!names_store || is_exempt, "{name} names the store: use a hook or store_methods");
     }
 }
 

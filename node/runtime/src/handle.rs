@@ -20,7 +20,7 @@ pub mod writes;
 pub use crate::health::versions::{MemberVersion, Versions};
 pub use admin::backup::BackupStream;
 pub use admin::maintenance::SnapshotReport;
-pub use admin::verify::{MemberVerdict, Verdict, Verification};
+pub use admin::verify::{MemberVerdict, StateComparison, Verification};
 pub use builder::NodeBuilder;
 pub use events::Subscription;
 pub use internals::NodeInternals;
@@ -29,7 +29,7 @@ pub use member::Handle;
 pub(crate) use member::WeakHandle;
 pub use member::calls::RpcError;
 pub(crate) use member::deadline::{Deadline, Effect};
-pub use member::machine::Untyped;
+pub use member::machine_type::Untyped;
 pub use writes::leadership::Leadership;
 
 use crate::StateMachine;

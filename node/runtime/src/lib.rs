@@ -18,10 +18,10 @@ pub mod handle;
 pub mod health;
 mod messages;
 pub mod rendezvous;
-mod services;
 pub mod session;
 pub mod state;
 pub mod storage;
+mod store_methods;
 #[cfg(all(any(test, feature = "testing"), not(madsim)))]
 pub mod testing;
 #[cfg(all(test, not(madsim)))]
@@ -41,7 +41,7 @@ pub use config::{Config, Listen, Start, Storage, VerifyLog};
 pub use handle::read::{Consistency, ReadOptions, ReadResult, Watch};
 pub use handle::writes::client::Client;
 pub use handle::{
-    Leadership, MemberVerdict, Node, NodeBuilder, ProposeOptions, SnapshotReport, Verdict,
+    Leadership, MemberVerdict, Node, NodeBuilder, ProposeOptions, SnapshotReport, StateComparison,
     Verification, join,
 };
 pub use health::fault_tolerance::{FaultTolerance, Loss};

@@ -17,15 +17,15 @@
 mod admission;
 mod comparison;
 mod errors;
+mod host;
 mod idle_network;
-mod machine;
 pub mod public;
 pub mod survey;
 
 pub use admission::{admit, admit_alone};
 pub use errors::{every_error, every_problem_code};
 pub use holm_transport::memory_network::{MemoryNetwork, Shape};
-pub use machine::{Medium, VirtualClock, copy_directory};
+pub use host::{Medium, VirtualClock, copy_directory};
 
 use crate::cluster::members::{Change, NewMember, StorageKind};
 use crate::cluster::topology::{Island, Member, Topology};
@@ -40,7 +40,7 @@ use crate::storage::restore::{RestoreError, Restored, restore};
 use holm_state::{Position, StateMachine};
 use holm_transport::{KeyPair, KeyRing, Secret};
 use holm_wal::SimDisk;
-use machine::Machine;
+use host::Host;
 use std::collections::BTreeMap;
 use std::panic::Location;
 use std::path::PathBuf;
@@ -66,7 +66,7 @@ pub struct Cluster<S: StateMachine> {
     /// The network, whose hosts have the ids of their members.
     pub network: MemoryNetwork,
     nodes: BTreeMap<u64, Node<S>>,
-    machines: BTreeMap<u64, Machine>,
+    machines: BTreeMap<u64, Host>,
     config_hooks: Vec<ConfigHook>,
     builder_hook: BuilderHook<S>,
 }
@@ -194,7 +194,7 @@ impl<S: StateMachine> Cluster<S> {
     /// Gives the id a new machine with a new address and empty storage, on which a member waits to
     /// be added to the cluster. Returns the id's new entry in the topology.
     pub fn add_machine(&mut self, id: u64, medium: Medium) -> &mut Member {
-        let machine = Machine::new(medium);
+        let machine = Host::new(medium);
         let members = &mut self.topology.members;
         let is_encrypted = members.iter().any(|member| member.key.is_some());
         let key = is_encrypted.then(|| key_pair(id).public());

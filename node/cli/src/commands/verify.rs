@@ -3,7 +3,7 @@
 use super::client::{WHOLE_STATE_TIMEOUT, post_whole_state};
 use super::{ClientArgs, Failure, Output, print_output};
 use clap::Args;
-use holm_runtime::{MemberVerdict, NodeIds, Verdict, Verification};
+use holm_runtime::{MemberVerdict, NodeIds, StateComparison, Verification};
 use holm_server::terminal::escape;
 use serde::{Deserialize, Serialize};
 
@@ -55,9 +55,9 @@ pub(super) async fn run(args: VerifyArgs) -> Result<(), Failure> {
 /// Returns one line about a member.
 fn describe(MemberVerdict { node, verdict, hash, reason, .. }: &MemberVerdict) -> String {
     let verdict = match verdict {
-        Verdict::Matches => "matches",
-        Verdict::Differs => "DIFFERS",
-        Verdict::NotComparable => "not comparable",
+        StateComparison::Matches => "matches",
+        StateComparison::Differs => "DIFFERS",
+        StateComparison::NotComparable => "not comparable",
         _ => "unavailable",
     };
     let hash = hash.as_deref().map(|hash| format!(" (hash {})", escape(hash)));
@@ -69,7 +69,8 @@ fn describe(MemberVerdict { node, verdict, hash, reason, .. }: &MemberVerdict) -
 fn conclude(verification: &Verification) -> Result<String, String> {
     let index = verification.index;
     let members = &verification.members;
-    let matching = members.iter().filter(|member| member.verdict == Verdict::Matches).count();
+    let matching =
+        members.iter().filter(|member| member.verdict == StateComparison::Matches).count();
     let repair = repair_steps(verification);
 
     match (&verification.differing()[..], matching) {

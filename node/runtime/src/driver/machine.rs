@@ -1,6 +1,6 @@
 //! The state machine, as the driver sees it: applying entries, and snapshots.
 
-pub(crate) mod applier;
+pub(crate) mod applier_handle;
 pub(crate) mod clock_entries;
 pub(crate) mod export;
 pub(crate) mod identity;
@@ -13,7 +13,7 @@ use crate::config::stop::Stop;
 use crate::driver::context::Context;
 use crate::driver::log::writer::LogWriter;
 use crate::storage::member_files::Update;
-use applier::ApplierHandle;
+use applier_handle::ApplierHandle;
 use clock_entries::ClockEntries;
 use holm_wal::Snapshot;
 use identity::IdentityCheck;

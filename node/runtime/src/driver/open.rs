@@ -15,7 +15,7 @@ use super::log::Log;
 use super::log::rollbacks::RollbackDetector;
 use super::log::writer::LogWriter;
 use super::machine::Machine;
-use super::machine::applier::{ApplierHandle, Hold, StateKind};
+use super::machine::applier_handle::{ApplierHandle, Hold, StateKind};
 use super::machine::identity::{History, IdentityCheck};
 use super::machine::initial_state::StoredCopy;
 use super::machine::snapshots::SnapshotManager;

@@ -13,7 +13,7 @@ pub(crate) mod request;
 pub(crate) mod rpc;
 
 use crate::driver::context::Context;
-use crate::driver::machine::applier::ApplierHandle;
+use crate::driver::machine::applier_handle::ApplierHandle;
 use crate::messages::control::Callers;
 use commit_notifications::CommitNotifications;
 use deferred::DeferredRequests;

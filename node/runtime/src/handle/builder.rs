@@ -15,7 +15,7 @@ use crate::handle::join::server::JoinServer;
 use crate::handle::member::BackupState;
 use crate::handle::member::Shared;
 use crate::handle::member::deadline::Settings;
-use crate::handle::member::machine::Machine;
+use crate::handle::member::machine_type::MachineType;
 use crate::handle::member::sending::GroupQueues;
 use crate::handle::writes::admission::spawn_limit_monitor;
 use crate::handle::{Handle, Node, WeakHandle};
@@ -58,7 +58,7 @@ pub struct NodeBuilder<S: StateMachine> {
 
 /// The part of a [`NodeBuilder`] that does not depend on the state machine's type.
 pub(crate) struct StartOptions {
-    machine: Machine,
+    machine: MachineType,
     pub(super) config: Config,
     pub(super) driver_options: DriverOptions,
     upgrades_automatically: bool,
@@ -82,7 +82,7 @@ impl<S: StateMachine> Node<S> {
     /// Returns a builder that starts a member with `config` and further options.
     pub fn builder(config: Config) -> NodeBuilder<S> {
         let options = StartOptions {
-            machine: Machine::of::<S>(),
+            machine: MachineType::of::<S>(),
             config,
             driver_options: DriverOptions::default(),
             upgrades_automatically: true,
@@ -325,7 +325,7 @@ impl StartOptions {
     /// Keeps the options, for another build of the state machine.
     #[cfg(all(any(test, feature = "testing"), not(madsim)))]
     pub(crate) fn for_build<S: StateMachine>(self) -> Self {
-        Self { machine: Machine::of::<S>(), state_version: S::STATE_VERSION, ..self }
+        Self { machine: MachineType::of::<S>(), state_version: S::STATE_VERSION, ..self }
     }
 
     /// Without the box, each crate that awaits the future would compile it, and its tasks, again.

@@ -2,7 +2,7 @@
 
 pub(crate) mod calls;
 pub(crate) mod deadline;
-pub(crate) mod machine;
+pub(crate) mod machine_type;
 pub(crate) mod sending;
 
 use crate::StateMachine;
@@ -28,7 +28,7 @@ use deadline::Settings;
 use holm_raft_core::MemberId;
 use holm_raft_core::bug;
 use holm_transport::KeyRing;
-use machine::Machine;
+use machine_type::MachineType;
 use std::marker::PhantomData;
 use std::ops::Deref;
 use std::sync::Arc;
@@ -50,7 +50,7 @@ pub struct Handle {
 /// What all handles of a member have in common.
 #[cfg_attr(test, derive(Clone))]
 pub struct Shared {
-    pub(super) machine: Machine,
+    pub(super) machine: MachineType,
     /// The end of the period in which a sole founder listens for an existing cluster.
     pub(super) listens_until: Option<Instant>,
     pub(super) status: watch::Receiver<Status>,

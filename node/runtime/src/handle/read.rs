@@ -12,7 +12,7 @@ use crate::cluster::error::Error;
 use crate::cluster::problem::StateProblem;
 use crate::driver::requests::memory_budget::{MemoryBudget, Reservation};
 use crate::driver::{DriverRequest, ReadMode};
-use crate::handle::member::machine::downcast;
+use crate::handle::member::machine_type::downcast;
 use crate::handle::{Deadline, Handle, Node};
 use crate::health::status::DiskState;
 use crate::state::reply::{ReadAttempt, RequestError, Watcher};

@@ -2,7 +2,7 @@
 
 use super::Medium;
 use super::comparison::Comparison;
-use super::machine::{Machine, default_seed};
+use super::host::{Host, default_seed};
 use super::{Cluster as InnerCluster, TIMEOUT, key_ring, wait_until};
 use crate::cluster::members::{Change, MemberRole, NewMember, Promotion, StorageKind};
 use crate::config::Config;
@@ -293,7 +293,7 @@ impl<S: StateMachine> Cluster<S> {
         let id = self.inner.machines.len() as u64 + 1;
         self.inner.add_machine(id, Medium::Simulated);
 
-        let mut machine = Machine::for_application(id, self.seed, self.activity.clone());
+        let mut machine = Host::for_application(id, self.seed, self.activity.clone());
         machine.is_founder = false;
         self.inner.machines.insert(id, machine);
         id
@@ -415,7 +415,7 @@ impl<S: StateMachine> ClusterBuilder<S> {
 
         let activity = self.skips_idle_ticks.then(Activity::default);
         for (id, machine) in &mut self.inner.machines {
-            *machine = Machine::for_application(*id, self.seed, activity.clone());
+            *machine = Host::for_application(*id, self.seed, activity.clone());
         }
 
         let mut cluster = Cluster {

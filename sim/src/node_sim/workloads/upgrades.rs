@@ -17,7 +17,7 @@ use crate::node_sim::context::wait_until;
 use crate::node_sim::world::any_node::with_node;
 use crate::node_sim::world::member::{Member, configured};
 use crate::node_sim::world::register::{Change, Command, Register};
-use holm_runtime::{Error, MemberVerdict, Node, StateMachine, Verdict};
+use holm_runtime::{Error, MemberVerdict, Node, StateComparison, StateMachine};
 use std::time::Duration;
 use tokio::time::{Instant, timeout};
 
@@ -73,9 +73,9 @@ impl NodeClient {
 
 fn is_alarm(member: &MemberVerdict) -> bool {
     match member.verdict {
-        Verdict::Differs => true,
+        StateComparison::Differs => true,
         // Earlier releases can't hash their state.
-        Verdict::NotComparable => !was_older_than(member.node, Release::V0_1_2),
+        StateComparison::NotComparable => !was_older_than(member.node, Release::V0_1_2),
         _ => false,
     }
 }

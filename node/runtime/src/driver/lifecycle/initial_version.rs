@@ -12,7 +12,7 @@
 use crate::cluster::capabilities::{Capabilities, Capability};
 use crate::config::Config;
 use crate::driver::context::Context;
-use crate::driver::machine::applier::ApplierHandle;
+use crate::driver::machine::applier_handle::ApplierHandle;
 use crate::driver::peers::negotiation;
 use crate::state::system::{Command, SharedState};
 use crate::storage::initial_version::{self};

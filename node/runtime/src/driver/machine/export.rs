@@ -2,7 +2,7 @@
 //! database, so [`Exporter`] saves the database only when a follower needs it, and keeps the result
 //! only until the transfers end.
 
-use super::applier::ApplierHandle;
+use super::applier_handle::ApplierHandle;
 use crate::config::blocking::run_blocking;
 use crate::config::time::millis;
 use crate::driver::context::{Context, DiskEvent};

@@ -4,7 +4,7 @@
 //! Until then it accepts Raft messages only from peers whose identity it has compared with its own.
 //! A program that was started by mistake therefore gets no votes, and finds no leader to write to.
 
-use super::applier::{ApplierHandle, Hold};
+use super::applier_handle::{ApplierHandle, Hold};
 use super::initial_state::{StoredCopy, UncheckedState, log_difference};
 use crate::config::Config;
 use crate::config::stop::Stop;

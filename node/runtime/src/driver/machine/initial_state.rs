@@ -4,7 +4,7 @@
 //! copy. A new member compares its hash with the cluster's. If they differ, it fetches the current
 //! state from a peer, like a member that has lost its database.
 
-use super::applier::{ApplierHandle, Hold};
+use super::applier_handle::{ApplierHandle, Hold};
 use crate::driver::context::Context;
 use crate::messages::identity::{Contents, Identity};
 use crate::state::applier::AnyReplica;

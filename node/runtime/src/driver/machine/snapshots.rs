@@ -2,7 +2,7 @@
 //! leader's snapshot in chunks, and sends its own snapshot to followers that need compacted
 //! entries. All disk I/O runs in the background.
 
-use super::applier::{ApplierHandle, StateKind};
+use super::applier_handle::{ApplierHandle, StateKind};
 use super::export::Exporter;
 use crate::cluster::error::Error;
 use crate::config::metrics::{CorruptFile, MetricsRecorder};

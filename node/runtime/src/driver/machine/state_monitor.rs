@@ -1,7 +1,7 @@
 //! Detects and publishes the problems of the state machine, and moves leadership away from a member
 //! that has one.
 
-use super::applier::{ApplierHandle, Progress};
+use super::applier_handle::{ApplierHandle, Progress};
 use crate::cluster::problem::StateProblem;
 use crate::config::time::millis;
 use crate::driver::context::Context;

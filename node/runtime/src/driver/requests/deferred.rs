@@ -3,7 +3,7 @@
 
 use super::reads::{ReadMode, Reads};
 use crate::driver::context::Context;
-use crate::driver::machine::applier::ApplierHandle;
+use crate::driver::machine::applier_handle::ApplierHandle;
 use crate::state::reply::{ReadAttempt, Watcher};
 use holm_raft_core::Message;
 

@@ -3,7 +3,7 @@
 
 use super::memory_budget::Reservation;
 use crate::driver::context::Context;
-use crate::driver::machine::applier::PendingProposals;
+use crate::driver::machine::applier_handle::PendingProposals;
 use crate::state::envelope::{Body, Dedup, Envelope};
 use crate::state::reply::{Proposer, RequestError};
 use bytes::BytesMut;

@@ -1,7 +1,7 @@
 //! The groups of reads that wait for their read index, or for that index to be applied.
 
 use crate::driver::context::Context;
-use crate::driver::machine::applier::ApplierHandle;
+use crate::driver::machine::applier_handle::ApplierHandle;
 use crate::state::reply::{ReadAttempt, RequestError};
 use holm_raft_core::{Index, Input, RequestNumber, bug};
 use std::collections::BTreeMap;

@@ -40,7 +40,7 @@ pub struct MemberVerdict {
     /// The member's id.
     pub node: u64,
     /// How the member's state compares with the others.
-    pub verdict: Verdict,
+    pub verdict: StateComparison,
     /// The hash as 16 hexadecimal digits, if the member has computed one.
     pub hash: Option<String>,
     /// The reason why the state is not comparable or unavailable.
@@ -51,7 +51,7 @@ pub struct MemberVerdict {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 #[non_exhaustive]
-pub enum Verdict {
+pub enum StateComparison {
     /// The member has the most common state.
     Matches,
     /// The state has diverged from one that at least as many members have. If there is no
@@ -67,13 +67,14 @@ impl Verification {
     /// Returns whether all members have the same state.
     #[must_use]
     pub fn all_match(&self) -> bool {
-        self.members.iter().all(|member| member.verdict == Verdict::Matches)
+        self.members.iter().all(|member| member.verdict == StateComparison::Matches)
     }
 
     /// Returns the ids of the members whose state has diverged.
     #[must_use]
     pub fn differing(&self) -> Vec<u64> {
-        let differing = self.members.iter().filter(|member| member.verdict == Verdict::Differs);
+        let differing =
+            self.members.iter().filter(|member| member.verdict == StateComparison::Differs);
         differing.map(|member| member.node).collect()
     }
 }
@@ -106,7 +107,7 @@ impl<S: StateMachine> Node<S> {
     ///
     /// # Errors
     /// As for [`propose`](Self::propose). Another member that is down or stalled is
-    /// [`Verdict::Unavailable`], and so is a member whose `view` or `hash_state` fails.
+    /// [`StateComparison::Unavailable`], and so is a member whose `view` or `hash_state` fails.
     pub async fn verify(&self) -> Result<Verification, Error> {
         self.handle.verify().await
     }
@@ -137,7 +138,7 @@ impl Handle {
         verification.has_database = Some(self.system.has_database.load(Ordering::Relaxed));
         for member in &mut verification.members {
             if peers.outdated.contains(&member.node) {
-                member.verdict = Verdict::NotComparable;
+                member.verdict = StateComparison::NotComparable;
             }
         }
         Ok(verification)
@@ -245,9 +246,9 @@ fn compare(mut hashes: BTreeMap<u64, Hashed>) -> Verification {
     let members = hashes.iter().map(|(node, hashed)| {
         let (mut verdict, reason) = match hashed {
             Ok((_, hash)) => judge(hash, &all),
-            Err(reason) => (Verdict::Unavailable, Some(reason.as_str())),
+            Err(reason) => (StateComparison::Unavailable, Some(reason.as_str())),
         };
-        bug!(VerifyRaisesFalseAlarm => if hashed.is_err() { verdict = Verdict::Differs });
+        bug!(VerifyRaisesFalseAlarm => if hashed.is_err() { verdict = StateComparison::Differs });
         let hash = hashed.as_ref().ok().map(|(_, hash)| format!("{:016x}", hash.exact()));
         MemberVerdict { node: *node, verdict, hash, reason: reason.map(str::to_owned) }
     });
@@ -256,7 +257,7 @@ fn compare(mut hashes: BTreeMap<u64, Hashed>) -> Verification {
 
 /// Compares one member's state hash with `all` hashes, which include that hash. Also returns the
 /// reason if the states are not comparable.
-fn judge(own: &StateHash, all: &[&StateHash]) -> (Verdict, Option<&'static str>) {
+fn judge(own: &StateHash, all: &[&StateHash]) -> (StateComparison, Option<&'static str>) {
     // The hashes that differ from `own` in this digest, and are at least as common.
     let rivals = |digest: fn(&StateHash) -> u64| {
         let count = move |hash| all.iter().filter(|other| digest(other) == digest(hash)).count();
@@ -265,22 +266,22 @@ fn judge(own: &StateHash, all: &[&StateHash]) -> (Verdict, Option<&'static str>)
 
     // A difference is a divergence only if neither the order of parts nor the build explains it.
     if rivals(StateHash::unordered).any(|other| own.has_same_build(other)) {
-        return (Verdict::Differs, None);
+        return (StateComparison::Differs, None);
     }
 
     let reason = match rivals(StateHash::exact).next() {
-        None => return (Verdict::Matches, None),
+        None => return (StateComparison::Matches, None),
         Some(other) if !own.has_same_build(other) => "the members run different builds",
         Some(_) => {
             "the state has no canonical order or encoding; implement `hash_state` to give it one"
         }
     };
-    (Verdict::NotComparable, Some(reason))
+    (StateComparison::NotComparable, Some(reason))
 }
 
 #[cfg(test)]
 mod tests {
-    use super::Verdict::{Differs, Matches, NotComparable, Unavailable};
+    use super::StateComparison::{Differs, Matches, NotComparable, Unavailable};
     use super::*;
 
     fn hash(state: &Vec<u32>, version: u32) -> StateHash {

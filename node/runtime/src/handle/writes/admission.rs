@@ -12,7 +12,7 @@
 use crate::cluster::error::{Error, Size};
 use crate::driver::interval_factor;
 use crate::handle::admin::store_limits::Announcer;
-use crate::handle::member::machine::TrialState;
+use crate::handle::member::machine_type::TrialState;
 use crate::handle::read::Consistency;
 use crate::handle::{Deadline, Handle, WeakHandle};
 use crate::state::capacity::{Capacity, Charge};

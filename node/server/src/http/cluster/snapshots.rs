@@ -12,7 +12,7 @@ use axum::http::header::CONTENT_TYPE;
 use axum::http::{HeaderMap, HeaderValue, StatusCode};
 use axum::response::{IntoResponse, Response};
 use holm_runtime::Error;
-use holm_runtime::Verdict;
+use holm_runtime::StateComparison;
 use holm_runtime::handle::BackupStream;
 use holm_runtime::storage::backup::UNNAMED_VERSION;
 use hyper::body::{Frame, SizeHint};
@@ -103,7 +103,7 @@ pub(crate) async fn verify(
         Ok(verification) => json!(verification),
         // The missing quorum may be in the other cluster, so a client should not just retry.
         Err(error) if split.is_some() => {
-            let own = json!({ "node": node.id(), "verdict": Verdict::Unavailable, "hash": null,
+            let own = json!({ "node": node.id(), "verdict": StateComparison::Unavailable, "hash": null,
                 "reason": error.to_string() });
             json!({ "index": 0, "members": [own] })
         }

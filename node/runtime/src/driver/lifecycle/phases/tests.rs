@@ -27,7 +27,7 @@ const INSTRUCTIONS: [Instructions; 5] = [
 ];
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
-struct Machine {
+struct ModelMember {
     /// `None` once the member has stopped.
     lifecycle: Option<Lifecycle>,
     /// The cluster whose first snapshot is not durable yet.
@@ -43,7 +43,7 @@ struct Machine {
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 struct State {
-    machines: [Machine; 3],
+    machines: [ModelMember; 3],
     has_crashed: bool,
 }
 
@@ -150,7 +150,7 @@ impl Model {
         }
 
         let is_empty =
-            |machine: &Machine| machine.cluster.is_none() && machine.installing.is_none();
+            |machine: &ModelMember| machine.cluster.is_none() && machine.installing.is_none();
         check(state.machines.iter().all(is_empty), "no listed member has a cluster");
         check(
             self.instructions.iter().all(|other| other.backup == own.backup),
@@ -237,7 +237,7 @@ impl Model {
             {
                 add(&|state| {
                     state.machines[at] =
-                        Machine { incarnation: 1, has_stale_file, ..Machine::default() };
+                        ModelMember { incarnation: 1, has_stale_file, ..ModelMember::default() };
                     self.start(state, at);
                 });
             }

@@ -41,7 +41,7 @@ pub enum Medium {
     Memory,
 }
 
-pub(super) struct Machine {
+pub(super) struct Host {
     /// A number that is unique within the test.
     pub(super) serial: u64,
     /// Whether the member forms the cluster if its storage is empty.
@@ -53,7 +53,7 @@ pub(super) struct Machine {
     directory: OnceLock<TempDir>,
 }
 
-impl Machine {
+impl Host {
     pub(super) fn new(medium: Medium) -> Self {
         // Each log on real files holds about 20 descriptors.
         if medium == Medium::Files {

@@ -11,7 +11,7 @@ use std::any::Any;
 
 /// What a [`Handle`] needs to know of its member's state machine.
 #[derive(Clone, Copy)]
-pub(crate) struct Machine {
+pub(crate) struct MachineType {
     pub(crate) name: &'static str,
     pub(crate) state_version: u32,
     pub(crate) command_type: &'static str,
@@ -30,7 +30,7 @@ pub(crate) struct TrialState {
     pub(crate) growth: Box<dyn FnOnce(Body) -> u64 + Send>,
 }
 
-impl Machine {
+impl MachineType {
     pub(crate) fn of<S: StateMachine>() -> Self {
         Self {
             name: state_name::<S>(),
