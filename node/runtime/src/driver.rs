@@ -314,28 +314,7 @@ impl Driver {
     /// Processes the Raft core's output until the core has no more: writes the log, sends
     /// messages, applies committed entries, and resolves proposals and reads.
     fn process_output(&mut self) -> Result<(), Stop> {
-        // The state machine's readers must know the cluster's epoch before any entry is applied.
-        self.cx.publish_first_epoch();
-        self.startup.observe_core(&self.cx);
-
-        // A new state gets no entries until it was compared with the cluster's initial state.
-        let is_forming = self.startup.lifecycle.phase().is_bootstrapping();
-        if self.machine.identity.check_initial_state(
-            &self.cx,
-            is_forming,
-            &mut self.machine.applier,
-        )? {
-            // The leader must not promote a member without the state, which may replace all others.
-            if self.machine.applier.has_other_initial_state() {
-                self.cx.awaits_state = true;
-                self.peers.links.report(&self.cx);
-            }
-            self.apply_committed()?;
-        }
-
-        if self.startup.advance_version(&mut self.cx, &self.machine) {
-            self.release_deferred_requests()?;
-        }
+        self.prepare_state()?;
 
         let mut output = std::mem::take(&mut self.output);
         loop {
@@ -409,6 +388,34 @@ impl Driver {
         // During a graceful shutdown, stop once no caller waits for a response.
         let has_proposals = self.requests.has_proposals();
         self.cx.check_shutdown(!has_proposals && self.machine.applier.waiting_callers() == 0)
+    }
+
+    /// Settles what the state needs before its first entry: the epoch, the initial state and the
+    /// initial version.
+    fn prepare_state(&mut self) -> Result<(), Stop> {
+        // The state machine's readers must know the cluster's epoch before any entry is applied.
+        self.cx.publish_first_epoch();
+        self.startup.observe_core(&self.cx);
+
+        // A new state gets no entries until it was compared with the cluster's initial state.
+        let is_forming = self.startup.lifecycle.phase().is_bootstrapping();
+        let Machine { identity, applier, .. } = &mut self.machine;
+        let is_compared = identity.check_initial_state(&self.cx, is_forming, applier)?;
+
+        // The leader must not promote a member without the state, which may replace all others.
+        let awaits_state = applier.has_other_initial_state();
+        if self.cx.awaits_state != awaits_state {
+            self.cx.awaits_state = awaits_state;
+            self.peers.links.report(&self.cx);
+        }
+
+        if is_compared {
+            self.apply_committed()?;
+        }
+        if self.startup.advance_version(&mut self.cx, &self.machine) {
+            self.release_deferred_requests()?;
+        }
+        Ok(())
     }
 
     /// Tells the followers the commit index, and saves it for a restart (the commit hint), as far

@@ -143,6 +143,11 @@ impl Context {
         self.raft.leader() == Some(self.me)
     }
 
+    /// Whether the member has formed or joined a cluster, which gives its core a configuration.
+    pub(crate) fn has_cluster(&self) -> bool {
+        !self.raft.configuration().is_empty()
+    }
+
     /// The number of ticks since startup.
     pub(crate) const fn ticks(&self) -> u64 {
         self.schedule.ticks()

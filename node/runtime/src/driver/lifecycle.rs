@@ -68,7 +68,7 @@ impl Startup {
         };
 
         if let Some(wait) = &mut initial_version {
-            wait.is_joining = intent == Intent::Join && cx.raft.configuration().is_empty();
+            wait.is_joining = intent == Intent::Join && !cx.has_cluster();
         }
 
         let lifecycle = Lifecycle::new(intent, initial_version.is_some());
@@ -109,7 +109,7 @@ impl Startup {
 
     /// Notices the first configuration, which may also come from a leader.
     pub(crate) fn observe_core(&mut self, cx: &Context) {
-        if !self.lifecycle.phase().has_cluster() && !cx.raft.configuration().is_empty() {
+        if !self.lifecycle.phase().has_cluster() && cx.has_cluster() {
             self.lifecycle.on_configured();
         }
     }

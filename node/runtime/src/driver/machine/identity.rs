@@ -271,7 +271,7 @@ impl IdentityCheck {
             Some(witness) => witness.id != peer.0 && !cx.is_witness,
             None => self.unchecked.is_some(),
         };
-        if !needs_check || !cx.raft.configuration().is_empty() {
+        if !needs_check || cx.has_cluster() {
             return true;
         }
 

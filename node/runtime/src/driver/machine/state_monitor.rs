@@ -39,7 +39,6 @@ impl StateMonitor {
         let node = cx.config.node;
         let election_ticks = u64::from(cx.raft.effective_election_ticks());
 
-        cx.awaits_state = applier.has_other_initial_state();
         let problem = self.detect(cx, applier);
         let problem = problem.or(save_error.map(|reason| StateProblem::CannotSave(reason.into())));
         if problem != cx.problem {

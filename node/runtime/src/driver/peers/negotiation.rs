@@ -123,7 +123,7 @@ fn choose_token_format(cx: &Context) {
 /// Whether this member may form a cluster whose initial state version depends on its peers.
 fn needs_founder_versions(cx: &Context) -> bool {
     let is_versioned = !cx.is_witness && cx.capabilities.own.automatic_version > 0;
-    is_versioned && cx.raft.configuration().is_empty()
+    is_versioned && !cx.has_cluster()
 }
 
 /// Whether the versions of the other founders have yet to become durable.

@@ -58,8 +58,7 @@ impl RemovalCheck {
     /// is due. Fails if this member was removed.
     pub(crate) fn advance(&mut self, cx: &Context, access: &PeerAccess) -> Result<(), Stop> {
         // A member without a configuration has not joined yet, and so cannot have been removed.
-        let needs_no_check =
-            cx.raft.status_summary().leader.is_some() || cx.raft.configuration().is_empty();
+        let needs_no_check = cx.raft.status_summary().leader.is_some() || !cx.has_cluster();
         if needs_no_check || cx.is_stopping() {
             self.leaderless_since = None;
             self.rounds = 0;

@@ -104,7 +104,7 @@ impl SplitDetector {
         overviews: &Overviews,
         mismatches: &BTreeMap<NodeId, EpochMismatch>,
     ) {
-        if cx.raft.configuration().is_empty() {
+        if !cx.has_cluster() {
             return;
         }
 
@@ -144,7 +144,7 @@ impl SplitDetector {
         from: NodeId,
         cluster: ClusterDescription,
     ) -> Option<ClusterDescription> {
-        if cx.raft.configuration().is_empty() {
+        if !cx.has_cluster() {
             return None;
         }
 
@@ -232,7 +232,7 @@ impl SplitDetector {
 
     /// Publishes this member's cluster and the others to the node's handles, once it has one.
     pub(crate) fn publish(&self, cx: &Context) {
-        if cx.raft.configuration().is_empty() {
+        if !cx.has_cluster() {
             return;
         }
 

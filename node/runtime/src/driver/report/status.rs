@@ -116,7 +116,7 @@ impl Reporter {
     /// Whether the leader has changed, or the cluster was formed, since the last published status.
     pub(crate) fn is_leader_stale(&self, cx: &Context) -> bool {
         let leader = cx.raft.leader().map(|leader| leader.node.0);
-        let formed = !cx.raft.configuration().is_empty();
+        let formed = cx.has_cluster();
         let published = self.status.borrow();
         published.leader != leader || published.formed != formed
     }
@@ -147,7 +147,7 @@ impl Reporter {
     pub(crate) fn publish(&mut self, cx: &Context, sources: Sources<'_>, stop: Option<&Stop>) {
         let Sources { log, machine, requests, peers, startup } = sources;
         let raft_status = cx.raft.status();
-        let formed = !cx.raft.configuration().is_empty();
+        let formed = cx.has_cluster();
         let role = role_name(cx, startup, stop);
         if role != self.status.borrow().role && formed {
             log_role(cx, self.status.borrow().role(), role, &raft_status);
