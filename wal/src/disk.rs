@@ -2,6 +2,7 @@
 //! `real` module implements the interface on the file system, `memory` in memory, and `sim` as a
 //! simulated disk with fault injection.
 
+pub(crate) mod intercept;
 #[cfg(not(target_family = "wasm"))]
 mod jobs;
 #[cfg(not(target_family = "wasm"))]

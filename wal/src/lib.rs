@@ -113,6 +113,8 @@ mod snapshot;
 
 pub use bytes::Bytes;
 pub use compat::*;
+#[doc(hidden)]
+pub use disk::intercept::intercept_jobs;
 #[cfg(not(target_family = "wasm"))]
 pub use disk::map::exit_on_unreadable_page;
 #[doc(hidden)]

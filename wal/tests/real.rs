@@ -5,7 +5,7 @@ mod links;
 #[cfg(target_os = "linux")]
 mod system;
 
-use crate::inline_jobs::InlineJobDisk;
+use crate::inline_jobs::with_inline_jobs;
 use crate::{CHILD, assert_passes, child, command, directory, sync};
 use holm_raft_core::{Configuration, Entry, EntryKind, Index};
 use holm_raft_core::{Member, MemberId};
@@ -77,7 +77,7 @@ fn reopen_finds_entries_across_segments() {
 #[test]
 fn read_entry_outlives_segment_and_log() {
     let path = directory("lent");
-    let disk: Arc<dyn Disk> = Arc::new(InlineJobDisk(RealDisk::open(&path).expect("opened")));
+    let disk = with_inline_jobs(RealDisk::open(&path).expect("opened"));
     let mut wal = Wal::create(disk.clone(), OPTIONS, Identity::default()).expect("created");
     let entries: Vec<Entry> = (1..=200).map(|index| command(index, 1000)).collect();
     wal.append(&Batch { entries: &entries, ..Batch::default() }).expect("written");
@@ -212,7 +212,7 @@ fn disk_survives_panicking_job() {
 fn segment_is_recycled_unless_held() {
     for held in [0, 1] {
         let path = directory(&format!("recycled-{held}"));
-        let disk: Arc<dyn Disk> = Arc::new(InlineJobDisk(RealDisk::open(&path).expect("opened")));
+        let disk = with_inline_jobs(RealDisk::open(&path).expect("opened"));
         let mut wal = Wal::create(disk.clone(), OPTIONS, Identity::default()).expect("created");
         let inodes = || -> Vec<u64> {
             let names = disk.list().expect("listed");

@@ -13,7 +13,7 @@ use holm_benches::{Result, data_directory, to_f64};
 use holm_log_benches::{HEADER_BYTES, entries_after, prewritten_file};
 use holm_raft_core::{Entry, LogStart, LogTime};
 use holm_wal::{Batch, Disk, Identity, Options, RealDisk, Wal};
-use inline_jobs::InlineJobDisk;
+use inline_jobs::with_inline_jobs;
 use std::cell::{LazyCell, RefCell};
 use std::fs::File;
 use std::os::unix::fs::FileExt;
@@ -126,7 +126,7 @@ fn append(wal: &mut Wal, entries: &[Entry], method: Method) -> Result<()> {
 
 /// Measures appending `records` to Holm's log, in a single segment.
 fn wal(path: &Path, records: &Records, method: Method) -> Result<f64> {
-    let disk: Arc<dyn Disk> = Arc::new(InlineJobDisk(RealDisk::open(path)?));
+    let disk = with_inline_jobs(RealDisk::open(path)?);
     // The log would create its next segment in a file without a wide margin.
     let options = Options { segment_bytes: 2 * file_bytes(records) };
     let mut wal = Wal::create_small(disk, options, Identity::default(), u64::MAX)?;

@@ -13,13 +13,12 @@ mod inline_jobs;
 use clap::Parser;
 use holm_benches::{Result, csv, data_directory, to_f64};
 use holm_log_benches::{entries_after, prewritten_file};
-use holm_wal::{Batch, Disk, Identity, Options, RealDisk, Wal};
-use inline_jobs::InlineJobDisk;
+use holm_wal::{Batch, Identity, Options, RealDisk, Wal};
+use inline_jobs::with_inline_jobs;
 use std::fs;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
-use std::sync::Arc;
 
 /// Many short runs, so that one of them is likely to be undisturbed.
 const RUNS: usize = 10;
@@ -195,7 +194,7 @@ fn minimum(root: &Path, device: &Path, subject: Subject, case: Case) -> Result<(
 
 /// Returns a function that makes one durable append to a new log, and counts the pages touched.
 fn wal(path: &Path, case: Case) -> Result<Box<dyn FnMut() -> Result<u64>>> {
-    let disk: Arc<dyn Disk> = Arc::new(InlineJobDisk(RealDisk::open(path)?));
+    let disk = with_inline_jobs(RealDisk::open(path)?);
     // The log would create its next segment in a file without a wide margin.
     let options = Options { segment_bytes: 2 * FILE_BYTES };
     let mut wal = Wal::create_small(disk, options, Identity::default(), u64::MAX)?;

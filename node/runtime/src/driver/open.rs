@@ -116,9 +116,9 @@ pub(crate) async fn start(
     make_replica: ReplicaFactory,
 ) -> Result<DriverHandle, OpenError> {
     // Count the disk's background jobs, so that a stop or a failed start can wait for them.
-    let disk = Arc::new(TrackedDisk::new(env.disk));
+    let disk = TrackedDisk::new(env.disk);
     let (stop_sender, stopped) = watch::channel(None);
-    let env = Environment { disk: disk.clone(), ..env };
+    let env = Environment { disk: Arc::clone(&disk.disk), ..env };
 
     match open(config, env, progress, options, make_replica, stopped).await {
         Ok((driver, handle)) => {
@@ -448,7 +448,7 @@ fn log_outdated_file(cx: &Context) {
 }
 
 /// Runs the driver on a new task. `stopped` receives the stop reason once the disk is closed.
-fn spawn(driver: Driver, disk: Arc<TrackedDisk>, stopped: watch::Sender<Option<Stop>>) {
+fn spawn(driver: Driver, disk: TrackedDisk, stopped: watch::Sender<Option<Stop>>) {
     // Create the guard outside the task, because the task may be dropped before its first poll.
     let (status, leader_changed) = driver.reporter.channels();
     let guard = StopGuard { status, leader_changed, stopped, stop: None, is_polling: false };

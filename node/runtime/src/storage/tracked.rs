@@ -1,17 +1,17 @@
-//! A disk wrapper that counts its unfinished jobs.
+//! Counts the unfinished jobs of a disk.
 //!
 //! A job may hold a reference to the disk, which closes only with its last reference. A stopping
 //! node waits for all jobs, so that its directory can be reopened as soon as the node has stopped.
 
-use holm_wal::{Disk, Durability, File, Job, JobCallback};
-use std::io;
+use holm_wal::{Disk, intercept_jobs};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicUsize, Ordering};
 use tokio::sync::Notify;
 
-/// A disk that delegates to another disk and counts its unfinished jobs.
+/// A disk and the count of its unfinished jobs.
 pub(crate) struct TrackedDisk {
-    disk: Arc<dyn Disk>,
+    /// A job on this disk counts as unfinished until its callback has returned.
+    pub(crate) disk: Arc<dyn Disk>,
     jobs: Arc<JobCount>,
 }
 
@@ -28,7 +28,17 @@ struct RunningJob(Arc<JobCount>);
 
 impl TrackedDisk {
     pub(crate) fn new(disk: Arc<dyn Disk>) -> Self {
-        Self { disk, jobs: Arc::default() }
+        let jobs = Arc::<JobCount>::default();
+        let count = Arc::clone(&jobs);
+        let disk = intercept_jobs(disk, move |disk, job, done| {
+            let guard = RunningJob::new(&count);
+            let done = move |result| {
+                done(result);
+                drop(guard);
+            };
+            disk.run(job, Box::new(done));
+        });
+        Self { disk, jobs }
     }
 
     /// Waits until all jobs have finished. Only one task may wait at a time.
@@ -55,116 +65,14 @@ impl Drop for RunningJob {
     }
 }
 
-impl Disk for TrackedDisk {
-    fn lasts(&self) -> Durability {
-        self.disk.lasts()
-    }
-
-    fn create(&self, name: &str, bytes: u64) -> io::Result<Arc<dyn File>> {
-        self.disk.create(name, bytes)
-    }
-
-    fn create_to_fill(&self, name: &str, bytes: u64) -> io::Result<Arc<dyn File>> {
-        self.disk.create_to_fill(name, bytes)
-    }
-
-    fn create_spare(
-        &self,
-        name: &str,
-        bytes: u64,
-        is_urgent: &AtomicBool,
-    ) -> io::Result<Arc<dyn File>> {
-        self.disk.create_spare(name, bytes, is_urgent)
-    }
-
-    fn open(&self, name: &str) -> io::Result<Arc<dyn File>> {
-        self.disk.open(name)
-    }
-
-    fn rename(&self, from: &str, to: &str) -> io::Result<()> {
-        self.disk.rename(from, to)
-    }
-
-    fn remove(&self, name: &str) -> io::Result<()> {
-        self.disk.remove(name)
-    }
-
-    fn list(&self) -> io::Result<Vec<String>> {
-        self.disk.list()
-    }
-
-    fn used_bytes(&self) -> io::Result<u64> {
-        self.disk.used_bytes()
-    }
-
-    fn free_bytes(&self) -> Option<u64> {
-        self.disk.free_bytes()
-    }
-
-    fn sync_directory(&self) -> io::Result<()> {
-        self.disk.sync_directory()
-    }
-
-    /// Runs `job` on the wrapped disk, and counts it as unfinished until its callback `done` has
-    /// returned.
-    fn run(&self, job: Job, done: JobCallback) {
-        let guard = RunningJob::new(&self.jobs);
-        let done = move |result| {
-            done(result);
-            drop(guard);
-        };
-        self.disk.run(job, Box::new(done));
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
     use holm_wal::MemoryDisk;
     use std::future::Future;
     use std::pin::pin;
-    use std::sync::Mutex;
+    use std::sync::mpsc;
     use std::task::{Context, Poll, Waker};
-
-    /// A disk that queues its jobs until the test runs them.
-    #[derive(Default)]
-    struct DeferredDisk(Mutex<Vec<(Job, JobCallback)>>);
-
-    impl DeferredDisk {
-        fn take(&self) -> Vec<(Job, JobCallback)> {
-            std::mem::take(&mut *self.0.lock().unwrap())
-        }
-    }
-
-    impl Disk for DeferredDisk {
-        fn create(&self, name: &str, bytes: u64) -> io::Result<Arc<dyn File>> {
-            MemoryDisk::new().create(name, bytes)
-        }
-
-        fn open(&self, _: &str) -> io::Result<Arc<dyn File>> {
-            Err(io::ErrorKind::NotFound.into())
-        }
-
-        fn rename(&self, _: &str, _: &str) -> io::Result<()> {
-            Ok(())
-        }
-
-        fn remove(&self, _: &str) -> io::Result<()> {
-            Ok(())
-        }
-
-        fn list(&self) -> io::Result<Vec<String>> {
-            Ok(Vec::new())
-        }
-
-        fn sync_directory(&self) -> io::Result<()> {
-            Ok(())
-        }
-
-        fn run(&self, job: Job, done: JobCallback) {
-            self.0.lock().unwrap().push((job, done));
-        }
-    }
 
     fn is_idle(tracked: &TrackedDisk) -> bool {
         let mut idle = pin!(tracked.wait_until_idle());
@@ -173,16 +81,19 @@ mod tests {
 
     #[test]
     fn disk_is_idle_after_last_job_drops() {
-        let deferred = Arc::new(DeferredDisk::default());
-        let tracked = Arc::new(TrackedDisk::new(deferred.clone()));
+        let (queue, deferred) = mpsc::channel();
+        let tracked =
+            TrackedDisk::new(intercept_jobs(Arc::new(MemoryDisk::new()), move |_, job, done| {
+                queue.send((job, done)).unwrap();
+            }));
         assert!(is_idle(&tracked));
-        let held = Arc::clone(&tracked);
-        tracked.run(Box::new(move || held.sync_directory()), Box::new(|_| {}));
-        tracked.run(Box::new(|| Ok(())), Box::new(|_| {}));
-        let [(first, first_done), second] = deferred.take().try_into().ok().expect("two jobs");
+        let held = Arc::clone(&tracked.disk);
+        tracked.disk.run(Box::new(move || held.sync_directory()), Box::new(|_| {}));
+        tracked.disk.run(Box::new(|| Ok(())), Box::new(|_| {}));
+        let [(first, first_done), second] = [(); 2].map(|()| deferred.try_recv().unwrap());
         assert!(!is_idle(&tracked));
         first_done(first());
-        assert_eq!(Arc::strong_count(&tracked), 1, "the finished job has released the disk");
+        assert_eq!(Arc::strong_count(&tracked.disk), 1, "the finished job has released the disk");
         assert!(!is_idle(&tracked), "one job remains");
         // The second job is dropped without running.
         drop(second);

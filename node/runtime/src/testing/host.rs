@@ -6,9 +6,8 @@ use crate::config::environment::{Clock, Entropy, Environment};
 use crate::config::time::millis;
 use holm_raft_core::split_mix;
 use holm_transport::Network;
-use holm_wal::{Disk, File, Job, JobCallback, MemoryDisk, RealDisk, SimDisk};
+use holm_wal::{Disk, MemoryDisk, RealDisk, SimDisk, intercept_jobs};
 use std::cell::Cell;
-use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, mpsc};
@@ -104,7 +103,7 @@ impl Host {
             Medium::Memory => Arc::new(MemoryDisk::new()),
             Medium::Files => {
                 let disk = RealDisk::open(self.path("log")).expect("the directory is not in use");
-                Arc::new(ZeroLatencyDisk { disk, runtime: Handle::current() })
+                without_latency(disk)
             }
         };
         Environment { disk, clock: self.clock.clone(), entropy: self.entropy.clone(), network }
@@ -187,54 +186,18 @@ impl Entropy for SeededEntropy {
     }
 }
 
-/// A real disk whose jobs take no virtual time.
-struct ZeroLatencyDisk {
-    disk: RealDisk,
-    runtime: Handle,
-}
-
-impl Disk for ZeroLatencyDisk {
-    fn run(&self, job: Job, done: JobCallback) {
+/// Returns a real disk whose jobs take no virtual time.
+fn without_latency(disk: RealDisk) -> Arc<dyn Disk> {
+    let runtime = Handle::current();
+    intercept_jobs(Arc::new(disk), move |disk, job, done| {
         // Tokio does not know the disk's threads, but its paused clock waits for a blocking task.
         let (running, finished) = mpsc::channel::<()>();
-        self.runtime.spawn_blocking(move || finished.recv());
+        runtime.spawn_blocking(move || finished.recv());
 
         let done = move |result| {
             done(result);
             drop(running);
         };
-        self.disk.run(job, Box::new(done));
-    }
-
-    fn create(&self, name: &str, bytes: u64) -> io::Result<Arc<dyn File>> {
-        self.disk.create(name, bytes)
-    }
-
-    fn create_to_fill(&self, name: &str, bytes: u64) -> io::Result<Arc<dyn File>> {
-        self.disk.create_to_fill(name, bytes)
-    }
-
-    fn open(&self, name: &str) -> io::Result<Arc<dyn File>> {
-        self.disk.open(name)
-    }
-
-    fn rename(&self, from: &str, to: &str) -> io::Result<()> {
-        self.disk.rename(from, to)
-    }
-
-    fn remove(&self, name: &str) -> io::Result<()> {
-        self.disk.remove(name)
-    }
-
-    fn list(&self) -> io::Result<Vec<String>> {
-        self.disk.list()
-    }
-
-    fn used_bytes(&self) -> io::Result<u64> {
-        self.disk.used_bytes()
-    }
-
-    fn sync_directory(&self) -> io::Result<()> {
-        self.disk.sync_directory()
-    }
+        disk.run(job, Box::new(done));
+    })
 }

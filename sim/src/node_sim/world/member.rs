@@ -7,7 +7,7 @@ use super::host::{DiskLatency, Host, HostState, ProcessFault, base_config};
 use super::network::{Net, proxy};
 use super::process::{Invitation, serve};
 use super::register::Register;
-use super::slow_disk::SlowDisk;
+use super::slow_disk::with_slow_syncs;
 use crate::common::random::Random;
 use crate::common::schedule::Mode;
 use crate::common::schedule::cluster::SECTOR_BYTES;
@@ -505,8 +505,7 @@ impl MemberState {
         let may_be_slow = self.plan().settings.slow_sync > 0 || self.plan().has_action("slow-disk");
         let env = match self.storage {
             StorageKind::Disk if may_be_slow => {
-                let disk = SlowDisk { member: self.node, inner: self.host.disk().attach() };
-                self.host.env_with_disk(Arc::new(disk))
+                self.host.env_with_disk(with_slow_syncs(self.node, self.host.disk().attach()))
             }
             StorageKind::Disk => self.host.env(),
             StorageKind::Memory => self.host.env_with_disk(Arc::new(MemoryDisk::new())),

@@ -1,23 +1,16 @@
 //! Disks on which each sync takes time.
 //!
-//! A simulated disk runs a job in an instant. [`SlowDisk`] counts the job's syncs, and delays its
+//! A simulated disk runs a job in an instant. A slow disk counts the job's syncs, and delays its
 //! completion accordingly, so a job that syncs two files and a directory takes three times as long.
 
 use crate::node_sim::context::RunState;
 use crate::node_sim::context::disturbances::Disturbances;
 use crate::node_sim::context::findings::trace_note;
-use holm_wal::{Disk, File, Job, JobCallback};
+use holm_wal::{Disk, intercept_jobs};
 use std::collections::BTreeMap;
-use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::sleep;
-
-/// A member's disk, whose syncs take the member's [`sync_time`].
-pub(super) struct SlowDisk {
-    pub(super) member: u64,
-    pub(super) inner: Arc<dyn Disk>,
-}
 
 #[derive(Default)]
 struct Syncs {
@@ -46,14 +39,14 @@ pub(crate) fn record_call(call: &str) {
     }
 }
 
-impl Disk for SlowDisk {
-    fn run(&self, job: Job, done: JobCallback) {
+/// Returns the `disk` of `member`, with syncs that take the member's [`sync_time`].
+pub(super) fn with_slow_syncs(member: u64, disk: Arc<dyn Disk>) -> Arc<dyn Disk> {
+    intercept_jobs(disk, move |disk, job, done| {
         let counted_job = move || {
             Syncs::with(|syncs| syncs.count = 0);
             job()
         };
 
-        let member = self.member;
         let complete_later = move |result| {
             let delay = sync_time(member) * Syncs::with(|syncs| syncs.count);
             if delay.is_zero() {
@@ -67,38 +60,6 @@ impl Disk for SlowDisk {
             });
         };
 
-        self.inner.run(Box::new(counted_job), Box::new(complete_later));
-    }
-
-    fn create(&self, name: &str, bytes: u64) -> io::Result<Arc<dyn File>> {
-        self.inner.create(name, bytes)
-    }
-
-    fn create_to_fill(&self, name: &str, bytes: u64) -> io::Result<Arc<dyn File>> {
-        self.inner.create_to_fill(name, bytes)
-    }
-
-    fn open(&self, name: &str) -> io::Result<Arc<dyn File>> {
-        self.inner.open(name)
-    }
-
-    fn rename(&self, from: &str, to: &str) -> io::Result<()> {
-        self.inner.rename(from, to)
-    }
-
-    fn remove(&self, name: &str) -> io::Result<()> {
-        self.inner.remove(name)
-    }
-
-    fn list(&self) -> io::Result<Vec<String>> {
-        self.inner.list()
-    }
-
-    fn free_bytes(&self) -> Option<u64> {
-        self.inner.free_bytes()
-    }
-
-    fn sync_directory(&self) -> io::Result<()> {
-        self.inner.sync_directory()
-    }
+        disk.run(Box::new(counted_job), Box::new(complete_later));
+    })
 }
