@@ -201,14 +201,14 @@ impl<S: StateMachine> Node<S> {
         Client::new(self.clone())
     }
 
-    /// Encodes a command, and checks that the encoding fits the size limit and can be decoded
-    /// again.
+    /// Encodes a command, and checks that the encoding fits the size limit, and decodes as the
+    /// same command.
     pub(crate) fn encode(&self, command: &S::Command) -> Result<Bytes, Error> {
         let encoded = codec::to_bytes(command).map_err(Error::Encode)?;
         check_size("a command", encoded.len(), self.handle.settings.command_bytes_max)?;
 
         // A committed command that cannot be decoded would stop every member.
-        (S::HOLM_HOOKS.check_encoded)(&encoded).map_err(Error::Encode)?;
+        (S::HOLM_HOOKS.check_encoded)(command, &encoded).map_err(Error::Encode)?;
         Ok(encoded)
     }
 

@@ -247,7 +247,7 @@ impl<T: SessionData> Session<T> {
     }
 
     /// Seals (encrypts) `state` into a new token for the response, after checking that the state
-    /// can be decoded again. `subject` identifies the session's user. `origin` describes the
+    /// survives its encoding. `subject` identifies the session's user. `origin` describes the
     /// client's current token, and is kept to detect a revocation before the response is sent.
     fn set_with(
         &self,
@@ -256,7 +256,7 @@ impl<T: SessionData> Session<T> {
         state: T,
     ) -> Result<(), SealError> {
         let encoded = Zeroizing::new(codec::encode(&state, Vec::new()).map_err(SealError::Encode)?);
-        codec::check::<T>(&encoded).map_err(SealError::Encode)?;
+        codec::check(&state, &encoded).map_err(SealError::Encode)?;
 
         let token = self.sealer.seal_with(self.sealer.shared().new_metadata(subject), &state)?;
         *self.lock() =

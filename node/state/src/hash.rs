@@ -6,10 +6,12 @@
 //! digest also ignores the order within sequences and strings, which may have been filled from a
 //! hash map. Only a difference of the unordered digests proves a divergence.
 
-mod probe;
+pub(crate) mod fields;
+pub(crate) mod probe;
 mod serializer;
 
 use crate::machine::StateResult;
+use fields::FieldDigests;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -44,6 +46,8 @@ pub struct StateHasher {
     complexity: u64,
     order: Order,
     is_cancelled: Arc<AtomicBool>,
+    /// Set only by `FieldDigests::of`, whose digests never leave the process.
+    fields: Option<FieldDigests>,
 }
 
 impl fmt::Debug for StateHasher {
@@ -80,6 +84,7 @@ impl StateHasher {
             complexity: 0,
             order: Order::Unknown,
             is_cancelled,
+            fields: None,
         }
     }
 

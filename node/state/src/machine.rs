@@ -56,12 +56,16 @@ pub type StateResult<T> = Result<T, Box<dyn std::error::Error + Send + Sync>>;
 /// [`required_version`](Self::required_version). Mark a new field of the state with
 /// [`Since`](crate::Since), and initialize it in [`on_upgrade`](Self::on_upgrade).
 ///
-/// Holm decodes each value once as a check. If that fails:
+/// As a check, Holm decodes each value once, and compares it with the original. The error names the
+/// type, the field and the remedy:
 ///
 /// - A command gets `Error::Encode`, and is not proposed.
 /// - The initial state gets `OpenError::State`.
-/// - For a snapshot, Holm logs an error, keeps the log, and tries again after a minute.
-/// - A reply still reaches its caller, but a retry fails with `Error::ReplyLost`.
+/// - For a snapshot, the member reports a problem, keeps the log, and tries again after a minute.
+/// - A reply still reaches a local caller. A retry or a `Remote` gets `Error::ReplyLost`.
+///
+/// The check can't see a field with serde's `skip`. Such a field survives a restart only until the
+/// first snapshot, so `restore` must compute it again.
 ///
 /// # Example
 ///
@@ -149,7 +153,8 @@ pub trait StateMachine: Send + 'static {
     fn snapshot(&self) -> Self::Snapshot;
 
     /// Rebuilds the state machine from a copy that [`snapshot`](Self::snapshot) returned, possibly
-    /// on another member.
+    /// on another member. Avoid side effects, because Holm may also restore a temporary copy, to
+    /// check a snapshot.
     fn restore(snapshot: Self::Snapshot) -> Self;
 
     /// Advances the state machine to a log position. Holm calls this method before each
@@ -268,8 +273,8 @@ pub trait StateMachine: Send + 'static {
 /// The generic runtime reaches the store only through these hooks. They are a constant, so the
 /// compiler turns each call into a direct call.
 pub struct Hooks<S: StateMachine + ?Sized> {
-    /// Checks, before a proposal, that a command can be decoded from its own encoding.
-    pub check_encoded: fn(&[u8]) -> Result<(), String>,
+    /// Checks, before a proposal, that a command survives its encoding.
+    pub check_encoded: fn(&S::Command, &[u8]) -> Result<(), String>,
     /// Decodes a command and applies it, without copying the command.
     pub apply_encoded: Option<ApplyEncoded<S>>,
     /// Returns the number of keys and the size in bytes.
@@ -308,7 +313,7 @@ type ExtensionResult = Result<Vec<u8>, String>;
 impl<S: StateMachine + ?Sized> Hooks<S> {
     /// The hooks of a state machine without extensions or optimizations.
     const DEFAULT: Self = Self {
-        check_encoded: |command| codec::check_for_version::<S::Command>(command, S::STATE_VERSION),
+        check_encoded: |command, bytes| codec::check_command(command, bytes, S::STATE_VERSION),
         apply_encoded: None,
         size: |_| (0, 0),
         growth_max: |_| 0,

@@ -5,9 +5,11 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use std::cell::Cell;
 
 std::thread_local! {
-    /// The version for which this thread encodes, decodes or hashes a value. Serde has no other
-    /// way to pass a context to nested fields.
-    static CURRENT_VERSION: Cell<u32> = const { Cell::new(u32::MAX) };
+    /// The fields that this thread encodes, decodes or hashes. Serde has no other way to pass a
+    /// context to nested fields.
+    static CURRENT_FIELDS: Cell<FieldSet> = const { Cell::new(FieldSet::up_to(u32::MAX)) };
+    /// The highest version of the fields that this thread has met.
+    static HIGHEST_VERSION: Cell<u32> = const { Cell::new(0) };
 }
 
 /// Marks a field that was added in version `VERSION`, for serde's `with` attribute.
@@ -18,8 +20,12 @@ std::thread_local! {
 /// it. Replies and session tokens omit the field for as long, and so does any response to an older
 /// `Remote`. A command in which the field has another value than its default needs `VERSION`.
 ///
-/// Outside Holm, and in JSON, the field is encoded like any other. Add serde's `default`, so that
-/// older JSON clients can omit it.
+/// `VERSION` must not exceed [`STATE_VERSION`](crate::StateMachine::STATE_VERSION). Otherwise Holm
+/// refuses each command and each snapshot in which the field is set.
+///
+/// Outside Holm, and in the JSON of the HTTP API, the field is encoded like any other. In JSON text
+/// that your own `Serialize` writes, an omitted field is `null`. Add serde's `default`, so that
+/// older JSON can lack the field.
 ///
 /// ```
 /// # use holm_state as holm;
@@ -40,7 +46,8 @@ impl<const VERSION: u32> Since<VERSION> {
     /// for changes other than a new field.
     #[must_use]
     pub fn is_reached() -> bool {
-        CURRENT_VERSION.get() >= VERSION
+        HIGHEST_VERSION.set(HIGHEST_VERSION.get().max(VERSION));
+        CURRENT_FIELDS.get().includes(VERSION)
     }
 
     /// Encodes the field, or nothing for a lower version.
@@ -60,20 +67,64 @@ impl<const VERSION: u32> Since<VERSION> {
         T: Deserialize<'de> + Default,
         D: Deserializer<'de>,
     {
-        if Self::is_reached() { T::deserialize(from) } else { Ok(T::default()) }
+        if Self::is_reached() {
+            T::deserialize(from)
+        } else if from.is_human_readable() {
+            // The text has `null`, or a value if it was written with all fields.
+            Option::deserialize(from).map(Option::unwrap_or_default)
+        } else {
+            <()>::deserialize(from).map(|()| T::default())
+        }
     }
 }
 
 /// Runs `work`, which encodes, decodes or hashes a value of the version `version`.
 pub fn with_version<T>(version: u32, work: impl FnOnce() -> T) -> T {
-    struct Restore(u32);
+    FieldSet::up_to(version).run(work)
+}
 
-    impl Drop for Restore {
-        fn drop(&mut self) {
-            CURRENT_VERSION.set(self.0);
-        }
+/// Runs `work`, and also returns the highest version of the fields that it has met, or 0.
+pub(crate) fn with_highest_version<T>(work: impl FnOnce() -> T) -> (T, u32) {
+    let outer = HIGHEST_VERSION.replace(0);
+    let result = work();
+
+    let highest = HIGHEST_VERSION.get();
+    HIGHEST_VERSION.set(highest.max(outer));
+    (result, highest)
+}
+
+/// The fields up to `version`, and those above `supported`, the `STATE_VERSION` of the build. No
+/// upgrade initializes the latter, so a value that omits them has lost something.
+#[derive(Clone, Copy)]
+pub(crate) struct FieldSet {
+    pub(crate) version: u32,
+    pub(crate) supported: u32,
+}
+
+impl FieldSet {
+    const fn up_to(version: u32) -> Self {
+        Self { version, supported: u32::MAX }
     }
 
-    let _restore = Restore(CURRENT_VERSION.replace(version));
-    work()
+    pub(crate) fn current() -> Self {
+        CURRENT_FIELDS.get()
+    }
+
+    const fn includes(self, version: u32) -> bool {
+        version <= self.version || version > self.supported
+    }
+
+    /// Runs `work`, which encodes, decodes or hashes these fields.
+    pub(crate) fn run<T>(self, work: impl FnOnce() -> T) -> T {
+        struct Restore(FieldSet);
+
+        impl Drop for Restore {
+            fn drop(&mut self) {
+                CURRENT_FIELDS.set(self.0);
+            }
+        }
+
+        let _restore = Restore(CURRENT_FIELDS.replace(self));
+        work()
+    }
 }

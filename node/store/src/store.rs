@@ -302,7 +302,7 @@ impl StateMachine for Store {
 
     const HOLM_HOOKS: Hooks<Self> = Hooks {
         // No check is needed: a test proves that every command can be decoded.
-        check_encoded: |_| Ok(()),
+        check_encoded: |_, _| Ok(()),
         apply_encoded: Some(Self::apply_encoded),
         size: |store| (store.keys.len() as u64, store.bytes()),
         growth_max: Self::growth_max,

@@ -51,7 +51,7 @@ pub enum Error {
         limit: &'static str,
     },
     /// The command took effect when it was first proposed with this idempotency key, but its reply
-    /// is gone: it exceeded 1 MiB and was evicted from a full cache, or its type cannot be decoded,
+    /// is gone: it exceeded 1 MiB and was evicted from a full cache, or does not survive its encoding,
     /// which the member's log output reports.
     ReplyLost,
     /// The session of a [`Client`](crate::Client) has expired. The command had no effect.
@@ -133,7 +133,8 @@ pub enum Error {
     /// This member is a [witness](crate::topology::Member::witness), which has no data. The request
     /// had no effect.
     Witness,
-    /// The command could not be encoded, and had no effect.
+    /// The command, or the state for a snapshot or a backup, would not survive its encoding. The
+    /// request had no effect.
     Encode(String),
     /// The node has stopped. A proposal that was in flight may or may not take effect.
     Stopped {
@@ -319,7 +320,7 @@ impl Error {
             ),
             Self::Insecure => insecure_links(),
             Self::Witness => ErrorMessage::new("a witness has no data", "use another member"),
-            Self::Encode(reason) => plain(format!("the command cannot be encoded: {reason}")),
+            Self::Encode(reason) => plain(format!("a value cannot be encoded: {reason}")),
             Self::Stopped { why } => plain(format!("the node has stopped: {why}")),
             Self::StateUnavailable { problem } => problem.message(),
             Self::NoMemberAvailable { reason } => {

@@ -17,7 +17,7 @@ use crate::state::system::SharedState;
 use crate::state::system::epochs::{REVOKED_SUBJECTS_MAX, Reply, Subject};
 use crate::state::system::wrapping::{NONCE_BYTES, fill_random};
 use holm_raft_core::bug;
-use holm_state::codec::Layout;
+use holm_state::codec::{self, Layout};
 use holm_state::digest;
 use orion::hazardous::aead::xchacha20poly1305::SecretKey;
 use serde::Serialize;
@@ -296,9 +296,11 @@ impl Sealer {
     /// The token is valid until it expires or its key is revoked.
     ///
     /// # Errors
-    /// [`SealError`] if the state is too large or cannot be encoded, or no key is available.
+    /// [`SealError`] if no key is available, or the state is too large, cannot be encoded, or omits
+    /// a field through `skip_serializing_if`. Other types that postcard can't decode are sealed,
+    /// and the first attempt to open one logs an error.
     pub fn seal<T: Serialize>(&self, state: &T) -> Result<String, SealError> {
-        self.seal_with(self.0.new_metadata(None), state)
+        self.seal_whole(self.0.new_metadata(None), state)
     }
 
     /// Seals `state` into a token for `subject`, such as a user id. [`Node::revoke_sessions`]
@@ -308,7 +310,7 @@ impl Sealer {
     /// As for [`seal`](Self::seal).
     pub fn seal_for<T: Serialize>(&self, subject: &[u8], state: &T) -> Result<String, SealError> {
         let subject = self.0.stamp_subject(self.0.subject(subject));
-        self.seal_with(self.0.new_metadata(Some(subject)), state)
+        self.seal_whole(self.0.new_metadata(Some(subject)), state)
     }
 
     /// Seals the current state of an opened session into a new token, with the active key. The new
@@ -323,7 +325,17 @@ impl Sealer {
             return Err(SealError::Revoked);
         }
         bug!(ResealExtendsSession => return self.seal(&opened.state));
-        self.seal_with(opened.origin.metadata, &opened.state)
+        self.seal_whole(opened.origin.metadata, &opened.state)
+    }
+
+    /// Seals `state` unless it omits a field. `T` need not have a decoder that could check more.
+    fn seal_whole<T: Serialize>(
+        &self,
+        metadata: TokenMetadata,
+        state: &T,
+    ) -> Result<String, SealError> {
+        codec::check_nothing_omitted(state).map_err(SealError::Encode)?;
+        self.seal_with(metadata, state)
     }
 
     /// Seals `state` and `metadata` with the active key, and checks that the token fits into a
@@ -348,7 +360,7 @@ impl Sealer {
         let named_version = shared.version_to_name(version, state);
         let text = Layout::new(version, shared.supported_version)
             .run(|| token::seal(number, &key, context, metadata, state, named_version, nonce))
-            .map_err(|error| SealError::Encode(error.to_string()))?;
+            .map_err(SealError::Encode)?;
 
         let bytes = text.len() + shared.cookie.overhead();
         if bytes > TOKEN_BYTES_MAX {

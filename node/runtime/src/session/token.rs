@@ -24,6 +24,7 @@ use holm_state::codec::{self, Layout};
 use orion::hazardous::aead::xchacha20poly1305::{Nonce, SecretKey, XChaCha20Poly1305};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
+use std::sync::Once;
 use zeroize::Zeroizing;
 
 const VERSION: u8 = 2;
@@ -95,17 +96,14 @@ pub(crate) fn seal<T: Serialize>(
     state: &T,
     state_version: Option<u32>,
     nonce: [u8; NONCE_BYTES],
-) -> Result<String, postcard::Error> {
-    let (version, plaintext) = match state_version {
-        None => (VERSION, postcard::to_stdvec(&(metadata, state))?),
-        Some(named) => {
-            (VERSION_WITH_STATE_VERSION, postcard::to_stdvec(&(named, metadata, state))?)
-        }
+) -> Result<String, String> {
+    let (version, prefix) = match state_version {
+        None => (VERSION, codec::encode(&metadata, Vec::new())?),
+        Some(named) => (VERSION_WITH_STATE_VERSION, codec::encode(&(named, metadata), Vec::new())?),
     };
-    let plaintext = Zeroizing::new(plaintext);
+    let plaintext = Zeroizing::new(codec::encode(state, prefix)?);
 
-    let mut bytes = Zeroizing::new(vec![version]);
-    bytes.extend(postcard::to_stdvec(&number)?);
+    let mut bytes = Zeroizing::new(codec::encode(&number, vec![version])?);
     let header_len = bytes.len();
     bytes.extend(nonce);
     let body_start = bytes.len();
@@ -194,13 +192,25 @@ impl Token {
         tests::count_decrypted(rest.len());
         XChaCha20Poly1305::open(key, &nonce, rest, Some(&associated_data), &mut plaintext).ok()?;
 
-        if self.bytes[0] == VERSION {
-            return Layout::new(0, supported).decode(|| codec::decode(&plaintext)).ok();
-        }
+        let (opened, body) = if self.bytes[0] == VERSION {
+            (Layout::new(0, supported).decode(|| codec::decode(&plaintext)), &plaintext[..])
+        } else {
+            let (version, rest) = postcard::take_from_bytes(&plaintext).ok()?;
+            let layout = (version <= supported).then(|| Layout::new(version, supported))?;
+            (layout.run(|| codec::decode(rest)), rest)
+        };
+        opened.inspect_err(|_| log_unsupported_type::<T>(body)).ok()
+    }
+}
 
-        let (version, rest) = postcard::take_from_bytes(&plaintext).ok()?;
-        let layout = (version <= supported).then(|| Layout::new(version, supported))?;
-        layout.run(|| codec::decode(rest)).ok()
+/// Says once that no token will ever open as a `T`. Sealing can't notice that, as it has no
+/// decoder.
+fn log_unsupported_type<T: DeserializeOwned>(body: &[u8]) {
+    static LOGGED: Once = Once::new();
+    if let Ok((_, state)) = postcard::take_from_bytes::<TokenMetadata>(body)
+        && let Some(reason) = codec::find_unsupported_type::<T>(state)
+    {
+        LOGGED.call_once(|| tracing::error!("a valid session token is refused: {reason}"));
     }
 }
 

@@ -512,9 +512,9 @@ impl<S: StateMachine> Replica<S> {
         }
     }
 
-    /// Encodes a reply for the retry cache, if the command's reply is cached. If the reply cannot
-    /// be decoded again, an error is logged once and the member continues: the command is applied,
-    /// and the original caller still gets the reply.
+    /// Encodes a reply for the retry cache, if the command's reply is cached. A reply that does
+    /// not survive its encoding is cached as empty, and an error is logged once. The member
+    /// continues: the command is applied, and the original caller still gets the reply.
     fn encode_for_retries<R: Serialize + DeserializeOwned>(
         &mut self,
         dedup: &Dedup,
@@ -527,12 +527,12 @@ impl<S: StateMachine> Replica<S> {
 
         // The cache is a part of each snapshot, which older builds may load.
         let layout = self.layout_at(index);
-        let encoded = layout.run(|| codec::encode(reply, Vec::new()));
-        let checked = encoded
-            .as_ref()
-            .map_err(Clone::clone)
-            .and_then(|bytes| layout.run(|| codec::check::<R>(bytes)));
-        if let Err(reason) = checked
+        let encoded = layout.run(|| {
+            let bytes = codec::encode(reply, Vec::new())?;
+            codec::check(reply, &bytes).map(|()| bytes)
+        });
+
+        if let Err(reason) = &encoded
             && !self.has_logged_reply_error
         {
             self.has_logged_reply_error = true;

@@ -1,6 +1,7 @@
-//! Tests of types that postcard can encode but not decode. Holm rejects or reports such values
-//! early, and no member stops.
+//! Tests of values that don't survive their encoding. Holm rejects or reports them early, and no
+//! member stops.
 
+use crate::session::SessionOptions;
 use crate::testing::Cluster;
 use crate::{Error, OpenError, ProposeOptions, StateMachine};
 use serde::{Deserialize, Serialize};
@@ -23,12 +24,29 @@ enum Command {
     AddValue(Value),
     AnswerWithValue,
     KeepValue,
+    ForgetValues,
+    AnswerWithJob,
+    Run(Job),
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+struct Job {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    queue: Option<u8>,
+    is_urgent: bool,
+    payload: Vec<u8>,
+}
+
+/// Returns a job whose encoding is that of another job.
+fn misread_job() -> Job {
+    Job { queue: None, is_urgent: true, payload: vec![0, 0] }
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 enum Reply {
     Sum(u64),
     Value(Value),
+    Job(Job),
 }
 
 impl StateMachine for Notes {
@@ -44,6 +62,9 @@ impl StateMachine for Notes {
                 return Reply::Value(Value::Number(self.sum));
             }
             Command::KeepValue => self.kept.push(Value::Number(self.sum)),
+            Command::ForgetValues => self.kept.clear(),
+            Command::AnswerWithJob => return Reply::Job(misread_job()),
+            Command::Run(_) => self.sum += 1,
         }
         Reply::Sum(self.sum)
     }
@@ -114,4 +135,22 @@ async fn undecodable_initial_state_fails_open() {
     let state = Notes { sum: 0, kept: vec![Value::Number(1)] };
     let Err(OpenError::State(why)) = builder.open(state).await else { panic!("it opened") };
     assert!(why.contains("undecodable::Notes can't be decoded"), "{why}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn misread_value_is_no_command_reply_or_cookie() {
+    let cluster = Cluster::<Notes>::new(1).encrypted().started().await;
+    let node = &cluster[1];
+    let single = node.propose(Command::Run(misread_job())).await.unwrap_err();
+    let batch = node.propose_batch([Command::Run(misread_job())]).await.unwrap_err();
+    let sessions = node.sessions(SessionOptions::new("app")).await.unwrap();
+    let cookie = sessions.sealer().seal(&misread_job()).unwrap_err();
+    for error in [single.to_string(), batch.to_string(), cookie.to_string()] {
+        assert!(error.contains("`Job::queue`"), "{error}");
+    }
+
+    let ask =
+        async || node.propose_with(Command::AnswerWithJob, ProposeOptions::with_key("a")).await;
+    assert_eq!(ask().await.unwrap().reply, Reply::Job(misread_job()));
+    assert_eq!(ask().await, Err(Error::ReplyLost));
 }

@@ -231,7 +231,7 @@ fn encode<T: Serialize + DeserializeOwned>(what: &'static str, value: T) -> Resu
         return Err(Error::TooLarge { what, bytes: encoded.len(), limit: VALUE_BYTES_MAX });
     }
 
-    codec::check::<T>(&encoded).map_err(Error::Encode)?;
+    codec::check(&value, &encoded).map_err(Error::Encode)?;
     Ok(encoded)
 }
 

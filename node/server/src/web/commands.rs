@@ -11,6 +11,7 @@ use holm_raft_core::Index;
 use holm_runtime::handle::remote::{HistoryId, Served};
 use holm_state::codec;
 use serde::Serialize;
+use serde::de::DeserializeOwned;
 
 pub(crate) const SESSIONS_PATH: &str = "/v1/client-sessions";
 pub(crate) const COMMANDS_PATH: &str = "/v1/commands";
@@ -39,11 +40,17 @@ pub(crate) fn query_checksum(body: &[u8]) -> u64 {
     crc32fast::hash(body).into()
 }
 
-pub(crate) fn encode_response(served: &Served<impl Serialize>) -> Result<Vec<u8>, String> {
+pub(crate) fn encode_response(
+    served: &Served<impl Serialize + DeserializeOwned>,
+) -> Result<Vec<u8>, String> {
     let mut body = Vec::with_capacity(INITIAL_CAPACITY);
     body.extend_from_slice(MAGIC_AND_VERSION);
     let body = codec::encode(&(served.history, served.index.0), body)?;
-    codec::encode(&served.value, body)
+
+    let value_start = body.len();
+    let body = codec::encode(&served.value, body)?;
+    codec::check(&served.value, &body[value_start..])?;
+    Ok(body)
 }
 
 /// Decodes all but the value. Returns `None` unless the body is a member's.

@@ -1,9 +1,11 @@
 //! Decodes postcard from outside the cluster. Postcard has no limits of its own: a few kilobytes of
-//! a recursive type overflow the stack, and ten bytes can announce 2⁶⁴ empty elements.
+//! a recursive type overflow the stack, and ten bytes can announce 2⁶⁴ empty elements. To enforce
+//! limits, this decoder follows its place in the value, so it can also name a field that fails.
 
+use crate::hash::fields::Field;
 use serde::de::{
-    DeserializeOwned, DeserializeSeed, Deserializer, EnumAccess, Error, MapAccess, SeqAccess,
-    VariantAccess, Visitor,
+    DeserializeOwned, DeserializeSeed, Deserializer, EnumAccess, Error, IntoDeserializer,
+    MapAccess, SeqAccess, VariantAccess, Visitor,
 };
 use std::cell::Cell;
 use std::fmt;
@@ -17,12 +19,9 @@ const VALUES_PER_BYTE: usize = 16;
 
 /// Like [`decode`](super::decode), with limits on the nesting and the number of values.
 pub fn decode_untrusted<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, String> {
-    let values_max = bytes.len().saturating_mul(VALUES_PER_BYTE).saturating_add(VALUES_BASE);
-    let budget = Budget { values_left: Cell::new(values_max), violation: Cell::new(None) };
-    let scope = Scope { depth: 0, budget: &budget };
-
+    let budget = Budget::new(bytes);
     let mut deserializer = postcard::Deserializer::from_bytes(bytes);
-    let result = T::deserialize(scope.wrap(&mut deserializer));
+    let result = T::deserialize(budget.scope().wrap(&mut deserializer));
     let value = result.map_err(|error| budget.violation.take().unwrap_or(error.to_string()))?;
 
     match deserializer.finalize() {
@@ -31,11 +30,37 @@ pub fn decode_untrusted<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, String> 
     }
 }
 
+/// Returns the innermost field or variant of a `T` that can't be decoded from `bytes`.
+pub(super) fn find_undecodable_field<T: DeserializeOwned>(bytes: &[u8]) -> Option<Field> {
+    let budget = Budget::new(bytes);
+    let mut deserializer = postcard::Deserializer::from_bytes(bytes);
+    T::deserialize(budget.scope().wrap(&mut deserializer)).err()?;
+
+    // A limit may have ended the search before the field.
+    budget.failed_field.get().filter(|_| budget.violation.take().is_none())
+}
+
 /// The state of the limits for one input.
 struct Budget {
     values_left: Cell<usize>,
     /// Describes the exceeded limit, because postcard discards the text of an error.
     violation: Cell<Option<String>>,
+    failed_field: Cell<Option<Field>>,
+}
+
+impl Budget {
+    fn new(bytes: &[u8]) -> Self {
+        let values_max = bytes.len().saturating_mul(VALUES_PER_BYTE).saturating_add(VALUES_BASE);
+        Self {
+            values_left: Cell::new(values_max),
+            violation: Cell::new(None),
+            failed_field: Cell::new(None),
+        }
+    }
+
+    fn scope(&self) -> Scope<'_> {
+        Scope { depth: 0, budget: self, owner: "", names: &[] }
+    }
 }
 
 /// The place of a value within the input.
@@ -43,6 +68,10 @@ struct Budget {
 struct Scope<'a> {
     depth: usize,
     budget: &'a Budget,
+    /// The name of the struct, enum or variant, if the value is one.
+    owner: &'static str,
+    /// Its fields or variants, from the current one on.
+    names: &'static [&'static str],
 }
 
 /// Wraps any of serde's decoding interfaces, and passes its scope on to the nested ones.
@@ -66,7 +95,21 @@ impl<'a> Scope<'a> {
         };
 
         self.budget.values_left.set(values_left);
-        Ok(Self { depth: self.depth + 1, ..self })
+        Ok(Self { depth: self.depth + 1, names: &[], ..self })
+    }
+
+    /// Notes the current field if it has failed, and no field within it has.
+    fn track<T, E>(self, result: Result<T, E>) -> Result<T, E> {
+        let failed = &self.budget.failed_field;
+        if result.is_err() && failed.get().is_none() {
+            failed.set(self.names.first().map(|name| Field { owner: self.owner, name }));
+        }
+        result
+    }
+
+    /// Passes over `count` fields or variants.
+    fn skip(self, count: usize) -> Self {
+        Self { names: self.names.get(count..).unwrap_or_default(), ..self }
     }
 
     fn fail<E: Error>(self, violation: String) -> E {
@@ -120,8 +163,26 @@ impl<'de, D: Deserializer<'de>> Deserializer<'de> for Limited<'_, D> {
         deserialize_unit_struct(name: &'static str);
         deserialize_newtype_struct(name: &'static str);
         deserialize_tuple_struct(name: &'static str, length: usize);
-        deserialize_struct(name: &'static str, fields: &'static [&'static str]);
-        deserialize_enum(name: &'static str, variants: &'static [&'static str]);
+    }
+
+    fn deserialize_struct<V: Visitor<'de>>(
+        self,
+        owner: &'static str,
+        names: &'static [&'static str],
+        visitor: V,
+    ) -> Result<V::Value, D::Error> {
+        let scope = Scope { owner, names, ..self.scope.enter::<D::Error>()? };
+        self.inner.deserialize_struct(owner, names, scope.wrap(visitor))
+    }
+
+    fn deserialize_enum<V: Visitor<'de>>(
+        self,
+        owner: &'static str,
+        names: &'static [&'static str],
+        visitor: V,
+    ) -> Result<V::Value, D::Error> {
+        let scope = Scope { owner, names, ..self.scope.enter::<D::Error>()? };
+        self.inner.deserialize_enum(owner, names, scope.wrap(visitor))
     }
 
     fn is_human_readable(&self) -> bool {
@@ -180,7 +241,9 @@ impl<'de, A: SeqAccess<'de>> SeqAccess<'de> for Limited<'_, A> {
         &mut self,
         seed: S,
     ) -> Result<Option<S::Value>, A::Error> {
-        self.inner.next_element_seed(self.scope.wrap(seed))
+        let scope = self.scope;
+        self.scope = scope.skip(1);
+        scope.track(self.inner.next_element_seed(scope.wrap(seed)))
     }
 
     fn size_hint(&self) -> Option<usize> {
@@ -212,8 +275,10 @@ impl<'a, 'de, A: EnumAccess<'de>> EnumAccess<'de> for Limited<'a, A> {
         self,
         seed: S,
     ) -> Result<(S::Value, Self::Variant), A::Error> {
-        let (tag, variant) = self.inner.variant_seed(seed)?;
-        Ok((tag, self.scope.wrap(variant)))
+        // Postcard identifies a variant by its index.
+        let (index, variant) = self.inner.variant::<u32>()?;
+        let tag = seed.deserialize(IntoDeserializer::<A::Error>::into_deserializer(index))?;
+        Ok((tag, self.scope.skip(index as usize).wrap(variant)))
     }
 }
 
@@ -225,7 +290,7 @@ impl<'de, A: VariantAccess<'de>> VariantAccess<'de> for Limited<'_, A> {
     }
 
     fn newtype_variant_seed<S: DeserializeSeed<'de>>(self, seed: S) -> Result<S::Value, A::Error> {
-        self.inner.newtype_variant_seed(self.scope.wrap(seed))
+        self.scope.track(self.inner.newtype_variant_seed(self.scope.wrap(seed)))
     }
 
     fn tuple_variant<V: Visitor<'de>>(
@@ -233,7 +298,8 @@ impl<'de, A: VariantAccess<'de>> VariantAccess<'de> for Limited<'_, A> {
         length: usize,
         visitor: V,
     ) -> Result<V::Value, A::Error> {
-        self.inner.tuple_variant(length, self.scope.wrap(visitor))
+        let scope = Scope { names: &[], ..self.scope };
+        self.scope.track(self.inner.tuple_variant(length, scope.wrap(visitor)))
     }
 
     fn struct_variant<V: Visitor<'de>>(
@@ -241,7 +307,9 @@ impl<'de, A: VariantAccess<'de>> VariantAccess<'de> for Limited<'_, A> {
         fields: &'static [&'static str],
         visitor: V,
     ) -> Result<V::Value, A::Error> {
-        self.inner.struct_variant(fields, self.scope.wrap(visitor))
+        let owner = self.scope.names.first().copied().unwrap_or_default();
+        let scope = Scope { owner, names: fields, ..self.scope };
+        self.inner.struct_variant(fields, scope.wrap(visitor))
     }
 }
 

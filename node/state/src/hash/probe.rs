@@ -1,19 +1,33 @@
-//! Searches a value for a collection whose order may differ between equal values. The search is a
-//! serde `Serializer` without output, which fails at the first such collection.
+//! Searches a value for what its encoding doesn't show: collections whose order may differ between
+//! equal values, and omitted fields. The search is a serde `Serializer` without output, which fails
+//! at its first finding.
 
 use super::is_type_named;
 use serde::ser::{self, Impossible, Serialize, Serializer};
+use std::cell::Cell;
 use std::fmt::Display;
 
 /// Returns whether `value` contains a hash set, or any map other than a `BTreeMap`.
 pub(super) fn has_unordered_collection(value: &impl Serialize) -> bool {
-    value.serialize(Probe).is_err()
+    value.serialize(Probe { field_count: None }).is_err()
 }
 
-struct Probe;
+/// Returns the number of fields in `value`, unless it has an unordered collection or omits a named
+/// field. If a value and its decoded copy have the same count and encoding, they are equal.
+pub(crate) fn count_fields(value: &impl Serialize) -> Option<usize> {
+    let count = Cell::new(0);
+    value.serialize(Probe { field_count: Some(&count) }).ok()?;
+    Some(count.get())
+}
+
+#[derive(Clone, Copy)]
+struct Probe<'a> {
+    /// `None` if omitted fields don't matter.
+    field_count: Option<&'a Cell<usize>>,
+}
 
 #[derive(Debug, thiserror::Error)]
-#[error("the value has an unordered collection")]
+#[error("the value has an unordered collection or an omitted field")]
 struct Found;
 
 impl ser::Error for Found {
@@ -24,17 +38,30 @@ impl ser::Error for Found {
 
 type Search = Result<(), Found>;
 
-/// Implements methods that ignore their arguments, and return the same result.
-macro_rules! constant_methods {
-    ($result:expr => $output:ty; $($method:ident($($argument:ty),*);)*) => {$(
+/// Implements the methods for values without parts.
+macro_rules! scalar_methods {
+    ($($method:ident($($argument:ty),*);)*) => {$(
         #[inline]
-        fn $method(self, $(_: $argument),*) -> Result<$output, Found> {
-            $result
+        fn $method(self, $(_: $argument),*) -> Search {
+            Ok(())
         }
     )*};
 }
 
-impl Serializer for Probe {
+/// Implements methods that begin a value with parts, whose number is the last argument.
+macro_rules! counting_methods {
+    ($($method:ident($($argument:ty),*);)*) => {$(
+        #[inline]
+        fn $method(self, $(_: $argument,)* fields: usize) -> Result<Self, Found> {
+            if let Some(count) = self.field_count {
+                count.set(count.get() + fields);
+            }
+            Ok(self)
+        }
+    )*};
+}
+
+impl Serializer for Probe<'_> {
     type Ok = ();
     type Error = Found;
     type SerializeMap = Impossible<(), Found>;
@@ -45,9 +72,7 @@ impl Serializer for Probe {
     type SerializeStruct = Self;
     type SerializeStructVariant = Self;
 
-    // These values have no parts.
-    constant_methods! {
-        Ok(()) => ();
+    scalar_methods! {
         serialize_bool(bool);
         serialize_char(char);
         serialize_u8(u8);
@@ -71,14 +96,17 @@ impl Serializer for Probe {
     }
 
     // The search continues in the parts of these values.
-    constant_methods! {
-        Ok(Self) => Self;
-        serialize_seq(Option<usize>);
-        serialize_tuple(usize);
-        serialize_tuple_struct(&str, usize);
-        serialize_tuple_variant(&str, u32, &str, usize);
-        serialize_struct(&str, usize);
-        serialize_struct_variant(&str, u32, &str, usize);
+    counting_methods! {
+        serialize_tuple();
+        serialize_tuple_struct(&str);
+        serialize_tuple_variant(&str, u32, &str);
+        serialize_struct(&str);
+        serialize_struct_variant(&str, u32, &str);
+    }
+
+    #[inline]
+    fn serialize_seq(self, _: Option<usize>) -> Result<Self, Found> {
+        Ok(self)
     }
 
     #[inline]
@@ -112,7 +140,7 @@ impl Serializer for Probe {
         if is_type_named::<I>("HashSet") {
             return Err(Found);
         }
-        elements.into_iter().try_for_each(|element| element.serialize(Self))
+        elements.into_iter().try_for_each(|element| element.serialize(self))
     }
 
     fn collect_map<K, V, I>(self, entries: I) -> Search
@@ -124,7 +152,7 @@ impl Serializer for Probe {
         if !is_type_named::<I>("BTreeMap") {
             return Err(Found);
         }
-        entries.into_iter().try_for_each(|entry| entry.serialize(Self))
+        entries.into_iter().try_for_each(|entry| entry.serialize(self))
     }
 
     fn serialize_map(self, _: Option<usize>) -> Result<Self::SerializeMap, Found> {
@@ -135,13 +163,20 @@ impl Serializer for Probe {
 /// Implements the traits through which serde passes the parts of a value.
 macro_rules! parts {
     ($($trait:ident::$method:ident($($name:ty)?);)*) => {$(
-        impl ser::$trait for Probe {
+        impl ser::$trait for Probe<'_> {
             type Ok = ();
             type Error = Found;
 
             fn $method<T: Serialize + ?Sized>(&mut self, $(_: $name,)? value: &T) -> Search {
-                value.serialize(Self)
+                value.serialize(*self)
             }
+
+            $(
+                #[inline]
+                fn skip_field(&mut self, _: $name) -> Search {
+                    if self.field_count.is_some() { Err(Found) } else { Ok(()) }
+                }
+            )?
 
             #[inline]
             fn end(self) -> Search {

@@ -1,6 +1,7 @@
 //! The serde `Serializer` of a [`StateHasher`]. As in postcard, names, units and the nesting of
 //! structs leave no trace, so two builds with the same encoding get the same hash.
 
+use super::fields::Field;
 use super::{Digest, ELEMENT_SEED, StateHasher, complexity, is_type_named, mix};
 use serde::ser::{self, Serialize, Serializer};
 use xxhash_rust::xxh64::xxh64;
@@ -125,8 +126,8 @@ impl<'a> Serializer for &'a mut StateHasher {
     }
 
     fn serialize_some<T: Serialize + ?Sized>(self, value: &T) -> Done {
-        // The names of the type and the variant are not hashed.
-        self.serialize_newtype_variant("", SOME_VARIANT, "", value)
+        self.word(SOME_VARIANT.into(), complexity::SCALAR)?;
+        value.serialize(self)
     }
 
     #[inline]
@@ -140,8 +141,8 @@ impl<'a> Serializer for &'a mut StateHasher {
     }
 
     #[inline]
-    fn serialize_unit_variant(self, _: &str, variant: u32, _: &str) -> Done {
-        self.word(variant.into(), complexity::SCALAR)
+    fn serialize_unit_variant(self, owner: &'static str, variant: u32, name: &'static str) -> Done {
+        self.serialize_newtype_variant(owner, variant, name, &())
     }
 
     fn serialize_newtype_struct<T: Serialize + ?Sized>(self, _: &str, value: &T) -> Done {
@@ -150,13 +151,13 @@ impl<'a> Serializer for &'a mut StateHasher {
 
     fn serialize_newtype_variant<T: Serialize + ?Sized>(
         self,
-        _: &str,
+        owner: &'static str,
         variant: u32,
-        _: &str,
+        name: &'static str,
         value: &T,
     ) -> Done {
         self.word(variant.into(), complexity::SCALAR)?;
-        value.serialize(self)
+        self.add_field(Field { owner, name }, value)
     }
 
     #[inline]
@@ -175,7 +176,12 @@ impl<'a> Serializer for &'a mut StateHasher {
     }
 
     #[inline]
-    fn serialize_map(self, _: Option<usize>) -> Result<Collection<'a>, Error> {
+    fn serialize_map(self, length: Option<usize>) -> Result<Collection<'a>, Error> {
+        // Postcard fails here, and `FieldDigests` must find the same field.
+        if length.is_none() && self.fields.is_some() {
+            return Err(Error("a map has an unknown length".to_owned()));
+        }
+
         // A state that counts as exactly one collection is taken for a run of opaque bytes. A map
         // never is one, so count it both here and in `collection`.
         self.complexity += complexity::COLLECTION;
@@ -196,40 +202,43 @@ impl<'a> Serializer for &'a mut StateHasher {
     fn serialize_struct(self, name: &'static str, fields: usize) -> Result<Self, Error> {
         // The name and the field count are not hashed. They only reveal differing builds.
         self.structs.insert((name, fields));
+        self.begin_fields(name, fields);
         Ok(self)
     }
 
     #[inline]
     fn serialize_tuple_variant(
         self,
-        _: &str,
+        owner: &'static str,
         variant: u32,
-        _: &str,
-        _: usize,
+        name: &'static str,
+        fields: usize,
     ) -> Result<Self, Error> {
-        self.word(variant.into(), complexity::SCALAR).map(|()| self)
+        self.serialize_struct_variant(owner, variant, name, fields)
     }
 
     #[inline]
     fn serialize_struct_variant(
         self,
-        _: &str,
+        owner: &'static str,
         variant: u32,
-        _: &str,
-        _: usize,
+        name: &'static str,
+        fields: usize,
     ) -> Result<Self, Error> {
-        self.word(variant.into(), complexity::SCALAR).map(|()| self)
+        self.serialize_unit_variant(owner, variant, name)?;
+        self.begin_fields(name, fields);
+        Ok(self)
     }
 }
 
-/// Implements a trait for values with a fixed order of fields.
-macro_rules! fields {
-    ($($trait:ident::$method:ident($($name:ty)?);)*) => {$(
+/// Implements a trait for values whose fields have no names.
+macro_rules! unnamed_fields {
+    ($($trait:ident::$method:ident;)*) => {$(
         impl ser::$trait for &mut StateHasher {
             type Ok = ();
             type Error = Error;
 
-            fn $method<T: Serialize + ?Sized>(&mut self, $(_: $name,)? value: &T) -> Done {
+            fn $method<T: Serialize + ?Sized>(&mut self, value: &T) -> Done {
                 value.serialize(&mut **self)
             }
 
@@ -241,13 +250,40 @@ macro_rules! fields {
     )*};
 }
 
-fields! {
-    SerializeTuple::serialize_element();
-    SerializeTupleStruct::serialize_field();
-    SerializeTupleVariant::serialize_field();
-    SerializeStruct::serialize_field(&'static str);
-    SerializeStructVariant::serialize_field(&'static str);
+unnamed_fields! {
+    SerializeTuple::serialize_element;
+    SerializeTupleStruct::serialize_field;
+    SerializeTupleVariant::serialize_field;
 }
+
+/// Implements a trait for values whose fields have names.
+macro_rules! named_fields {
+    ($($trait:ident)*) => {$(
+        impl ser::$trait for &mut StateHasher {
+            type Ok = ();
+            type Error = Error;
+
+            fn serialize_field<T>(&mut self, name: &'static str, value: &T) -> Done
+            where
+                T: Serialize + ?Sized,
+            {
+                self.add_field(self.field(name), value)
+            }
+
+            fn skip_field(&mut self, name: &'static str) -> Done {
+                self.omit_field(self.field(name));
+                Ok(())
+            }
+
+            #[inline]
+            fn end(self) -> Done {
+                Ok(())
+            }
+        }
+    )*};
+}
+
+named_fields!(SerializeStruct SerializeStructVariant);
 
 /// A sequence, a set or a map that is being hashed.
 pub struct Collection<'a> {

@@ -102,7 +102,7 @@ impl<S: StateMachine> Node<S> {
             check_size("a batch", list.push(&encoded), self.handle.settings.command_bytes_max)?;
 
             // A committed command that cannot be decoded would stop every member.
-            (S::HOLM_HOOKS.check_encoded)(&encoded).map_err(Error::Encode)?;
+            (S::HOLM_HOOKS.check_encoded)(&command, &encoded).map_err(Error::Encode)?;
             version = version.max(S::required_version(&command));
             on_encoded(command);
         }

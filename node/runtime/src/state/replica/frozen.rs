@@ -6,6 +6,7 @@ use crate::state::system;
 use crate::state::views::{Cancellable, JobControl};
 use bytes::Bytes;
 use holm_raft_core::{Index, LogTime, bug};
+use holm_state::codec::Expected;
 use holm_state::compression::Compressor;
 use holm_state::extension::Extension;
 use holm_state::machine::StateMachine;
@@ -33,6 +34,8 @@ pub(crate) struct Frozen<T> {
     state: T,
     /// [`StateMachine::is_always_readable`].
     is_always_readable: bool,
+    /// [`StateMachine::STATE_VERSION`].
+    supported_version: u32,
     version: u8,
 }
 
@@ -91,37 +94,40 @@ impl<T: Serialize + DeserializeOwned + Send + 'static> Frozen<T> {
         // Fill in the uncompressed length, which follows the version byte.
         bytes[1..HEADER_BYTES].copy_from_slice(&length.to_le_bytes());
 
-        // The check decodes another copy of the state. Drop this copy, so that at most two are in
-        // memory.
-        let state_version = self.own.system.version;
-        drop(self);
         if needs_check {
-            Self::check_decodable(&bytes[HEADER_BYTES..], length, state_start, state_version)
-                .map_err(to_error)?;
+            self.check(&bytes[HEADER_BYTES..], state_start, length).map_err(to_error)?;
         }
         Ok(Encoded::InMemory(bytes.into()))
     }
 
-    /// Checks that the state machine can be decoded from the `compressed` body of a snapshot. The
-    /// uncompressed body has `length` bytes, and the state machine starts at `state_start`.
-    fn check_decodable(
-        compressed: &[u8],
-        length: u64,
-        state_start: u64,
-        state_version: u32,
-    ) -> Result<(), String> {
-        compression::read(compressed, length, |decompressed| {
-            // Skip Holm's own state, which precedes the state machine.
-            io::copy(&mut decompressed.take(state_start), &mut io::sink())
-                .map_err(|error| error.to_string())?;
+    /// Checks that the `compressed` body of a snapshot decodes as this state. The uncompressed body
+    /// has `length` bytes, and the state machine starts at `state_start`.
+    fn check(self, compressed: &[u8], state_start: u64, length: u64) -> Result<(), String> {
+        // The check decodes another copy of the state. Drop this copy, so that at most two are in
+        // memory.
+        let version = self.own.system.version;
+        let expected = Expected::new(&self.state, version, self.supported_version);
+        drop(self);
 
-            with_version(state_version, || codec::read::<T>(&mut *decompressed, length))?
-                .map_err(|error| codec::round_trip_error::<T>(length - state_start, &error))?;
+        let to_message = |error: io::Error| error.to_string();
+        let stream_copy = || {
+            compression::read(compressed, length, |body| {
+                io::copy(&mut body.take(state_start), &mut io::sink()).map_err(to_message)?;
+                let copy = with_version(version, || codec::read::<T>(&mut *body, length))?;
+                Ok(copy.ok().filter(|_| body.bytes().next().is_none()))
+            })
+        };
 
-            // At version 0, programs may rely on ignoring left-over bytes.
-            let has_leftover = state_version > 0 && decompressed.bytes().next().is_some();
-            if has_leftover { Err(codec::leftover_error::<T>()) } else { Ok(()) }
-        })
+        // Only a failure or left-over bytes need the whole encoding in memory, to find their cause.
+        let buffer_copy = || {
+            compression::read(compressed, length, |body| {
+                io::copy(&mut body.take(state_start), &mut io::sink()).map_err(to_message)?;
+                let mut bytes = Vec::new();
+                body.read_to_end(&mut bytes).map_err(to_message)?;
+                expected.decode(&bytes)
+            })
+        };
+        expected.compare(length, || stream_copy()?.map_or_else(buffer_copy, Ok)).map(drop)
     }
 
     /// Writes the header, with `length` as the uncompressed length, and the compressed state.
@@ -158,7 +164,8 @@ impl<S: StateMachine> Replica<S> {
 
         let is_upgraded = self.required_extension() > Extension::Couriers as u8;
         let version = if is_upgraded { VERSION_UPGRADED } else { VERSION };
-        Frozen { own, state, is_always_readable: S::is_always_readable(), version }
+        let is_always_readable = S::is_always_readable();
+        Frozen { own, state, is_always_readable, supported_version: S::STATE_VERSION, version }
     }
 
     pub(super) fn own_state(&self) -> OwnState {

@@ -56,7 +56,7 @@ impl Encoding {
     pub(super) fn respond(
         self,
         field: &str,
-        served: &Served<impl Serialize>,
+        served: &Served<impl Serialize + DeserializeOwned>,
     ) -> Result<Response, String> {
         let (content_type, body) = match self {
             Self::Json => ("application/json", encode_json(field, served)?),
