@@ -5,12 +5,12 @@ use serde::{Deserialize, Serialize};
 use std::fmt;
 
 /// A problem of a member's state machine or database. The member keeps its log and its vote. A
-/// leader with a problem transfers leadership to a voter that has none.
+/// leader with a problem other than `CannotSnapshot` transfers leadership to a voter that has none.
 ///
 /// `Node::backup`, `snapshot` and `verify` wait while the member works. They fail with
-/// `Error::StateUnavailable` once a problem other than `CannotSave` has lasted for the request
-/// timeout, or within a second if the member is already stalled. The call's own `sync` gets 10
-/// minutes and its `view` one minute, or the request timeout if that is longer.
+/// `Error::StateUnavailable` once a problem that [blocks requests](Self::blocks_requests) has
+/// lasted for the request timeout, or within a second if the member is already stalled. The call's
+/// own `sync` gets 10 minutes and its `view` one minute, or the request timeout if that is longer.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 #[non_exhaustive]
@@ -24,11 +24,15 @@ pub enum StateProblem {
     CannotSave(String),
     /// The database lacks data that the log can't provide, so the member fetches a copy.
     DatabaseLost,
+    /// The member's snapshots keep failing for this reason, so its log grows. It still serves
+    /// requests, and may lead.
+    CannotSnapshot(String),
 }
 
 impl StateProblem {
     /// All values of [`kind`](Self::kind).
-    pub const KINDS: &[&str] = &["stalled", "loading", "cannot_save", "database_lost"];
+    pub const KINDS: &[&str] =
+        &["stalled", "loading", "cannot_save", "database_lost", "cannot_snapshot"];
 
     /// Returns the name of the variant, such as for the label of a metric.
     #[must_use]
@@ -38,13 +42,14 @@ impl StateProblem {
             Self::Loading => 1,
             Self::CannotSave(_) => 2,
             Self::DatabaseLost => 3,
+            Self::CannotSnapshot(_) => 4,
         }]
     }
 
     /// Returns whether the problem keeps the member from serving reads and proposals.
     #[must_use]
     pub const fn blocks_requests(&self) -> bool {
-        !matches!(self, Self::CannotSave(_))
+        !matches!(self, Self::CannotSave(_) | Self::CannotSnapshot(_))
     }
 
     pub(crate) fn message(&self) -> ErrorMessage {
@@ -64,6 +69,10 @@ impl StateProblem {
                 "the member has lost its database, and fetches a copy from another member",
                 "start or upgrade a member that has the database, or else restore a backup",
             ),
+            // The reason ends with its own remedy.
+            Self::CannotSnapshot(reason) => {
+                ErrorMessage::without_hint(format!("its log grows without limit: {reason}"))
+            }
         }
     }
 }

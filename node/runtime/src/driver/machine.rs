@@ -45,6 +45,7 @@ impl Machine {
         // A lost database is a problem from the start.
         let mut monitor = StateMonitor::default();
         monitor.advance(cx, &applier, None);
+        monitor.publish(cx, None);
         Self {
             applier,
             snapshots,
@@ -65,6 +66,7 @@ impl Machine {
         let exporter = self.snapshots.exporter.as_mut();
         let save_error = exporter.and_then(|exporter| exporter.advance(cx));
         self.monitor.advance(cx, &self.applier, save_error);
+        self.monitor.publish(cx, self.snapshots.problem.as_deref());
 
         // A copy of the database for a follower should end at a later index than the previous one.
         if self.snapshots.needs_entry(&self.applier) {

@@ -1,10 +1,13 @@
 //! Tests of values that don't survive their encoding. Holm rejects or reports them early, and no
 //! member stops.
 
+use crate::health::diagnosis::{ProblemCode, Verdict};
 use crate::session::SessionOptions;
-use crate::testing::Cluster;
+use crate::testing::{Cluster, wait_until};
 use crate::{Error, OpenError, ProposeOptions, StateMachine};
 use serde::{Deserialize, Serialize};
+use std::time::Duration;
+use tokio::time::sleep;
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(untagged)]
@@ -153,4 +156,23 @@ async fn misread_value_is_no_command_reply_or_cookie() {
         async || node.propose_with(Command::AnswerWithJob, ProposeOptions::with_key("a")).await;
     assert_eq!(ask().await.unwrap().reply, Reply::Job(misread_job()));
     assert_eq!(ask().await, Err(Error::ReplyLost));
+}
+
+#[tokio::test(start_paused = true)]
+async fn failing_snapshot_is_a_problem_until_one_succeeds() {
+    let cluster = Cluster::<Notes>::start(3).await;
+    let [leader, follower, _] = cluster.leader_and_followers().await;
+    let node = &cluster[leader];
+    node.propose(Command::KeepValue).await.unwrap();
+    node.snapshot().await.unwrap_err();
+
+    wait_until(async || cluster[follower].diagnose().await.verdict == Verdict::Degraded).await;
+    let [problem] = &cluster[follower].diagnose().await.problems[..] else { panic!("one problem") };
+    assert_eq!((problem.code, problem.node), (ProblemCode::StateMachine, Some(leader)));
+    assert!(problem.hint.contains("`Notes::kept`"), "{problem:?}");
+
+    node.propose(Command::ForgetValues).await.unwrap();
+    sleep(Duration::from_secs(62)).await;
+    assert_eq!(node.diagnose().await.problems, []);
+    assert_eq!(cluster.leader().await, leader);
 }

@@ -38,6 +38,9 @@ const RETRY_UNMAPPED_TICKS: u64 = 1_000;
 /// The number of ticks before the next snapshot attempt, after an encoded snapshot has failed the
 /// check that it can be decoded. By then, the state may no longer contain the offending value.
 const RETRY_UNREADABLE_TICKS: u64 = 6_000;
+/// The number of consecutive snapshots without space that are a problem. With the default tick,
+/// they take a minute on a full disk.
+const PROBLEM_FAILURES_MIN: u32 = 60;
 /// The maximum size in bytes of an encoded snapshot that is buffered in memory. For a larger
 /// snapshot, the first encoding pass only measures the length, and a second pass writes directly to
 /// the file.
@@ -60,8 +63,10 @@ pub(crate) struct SnapshotManager {
     save_state: SaveState,
     /// The earliest tick for the next snapshot, after a failed attempt.
     retry_at: u64,
-    /// Whether a failed snapshot has been logged since the last successful one.
-    has_logged_failure: bool,
+    /// The number of failed snapshots since the last successful one.
+    failures: u32,
+    /// Why snapshots keep failing, and the remedy.
+    pub(crate) problem: Option<String>,
     /// Chunks from the leader that wait to be written. The Raft core bounds their number.
     incoming: Vec<Chunk>,
     store: StoreJob,
@@ -165,7 +170,8 @@ impl SnapshotManager {
             is_verifying: false,
             save_state: SaveState::Idle,
             retry_at: 0,
-            has_logged_failure: false,
+            failures: 0,
+            problem: None,
             incoming: Vec::new(),
             store: StoreJob::Idle,
             outgoing: BTreeMap::new(),
@@ -374,6 +380,9 @@ impl SnapshotManager {
         // newest snapshot is replaced at its own index, but only a later one evicts the previous.
         let needs_later_snapshot =
             has_grown_enough || replaces_corrupt || replaces_transfer || self.retains_image;
+
+        // Only a successful snapshot ends a problem, even if the failed one was merely requested.
+        let needs_later_snapshot = needs_later_snapshot || self.problem.is_some();
         let is_needed = (new_entries > 0 && needs_later_snapshot) || self.newest_has_image();
 
         let is_backing_off = !cx.schedule.has_reached(self.retry_at);
@@ -512,6 +521,7 @@ impl SnapshotManager {
 
         let saved = self.files.take_saved().expect("the job has saved a snapshot");
         self.corrupt_index = self.files.newest_corrupt();
+        self.forget_failures();
 
         if applier.is_database_lost() {
             // This snapshot was fetched to replace the database. Compact the log up to it, because
@@ -532,7 +542,6 @@ impl SnapshotManager {
         }
 
         self.retains_image = had_image && self.index() < index;
-        self.has_logged_failure = false;
         tracing::info!(node = cx.config.node, index = last.index.0, "took a snapshot");
         probe::emit(|| Probe::SnapshotTaken);
 
@@ -585,24 +594,42 @@ impl SnapshotManager {
             let _ = reply.send(Err(failure.clone()));
         }
 
-        if self.has_logged_failure {
-            return Ok(());
-        }
-        self.has_logged_failure = true;
-        let node = cx.config.node;
-        match failure {
-            Error::Encode(_) => tracing::error!(
-                node,
-                "the log cannot be compacted: {error}; it grows until a snapshot succeeds"
-            ),
-            Error::DiskFull => tracing::warn!(
-                node,
+        self.report_failure(cx, error);
+        Ok(())
+    }
+
+    /// Logs the first of consecutive failures, and makes them a problem once they persist.
+    fn report_failure(&mut self, cx: &Context, error: &io::Error) {
+        let reason = match error.kind() {
+            ErrorKind::InvalidData => error.to_string(),
+            ErrorKind::OutOfMemory => format!("no memory for a snapshot: {error}; delete data"),
+            _ => format!(
                 "no space for a snapshot: {error}; free disk space, so that the log can be \
                  compacted"
             ),
-            _ => tracing::warn!(node, "no memory for a snapshot: {error}; delete data"),
+        };
+
+        // Space may return by itself, but a state that can't be encoded needs another build.
+        let is_unencodable = error.kind() == ErrorKind::InvalidData;
+        let node = cx.config.node;
+        if self.failures == 0 && is_unencodable {
+            tracing::error!(
+                node,
+                "the log cannot be compacted until a snapshot succeeds: {reason}"
+            );
+        } else if self.failures == 0 {
+            tracing::warn!(node, "{reason}");
         }
-        Ok(())
+
+        self.failures = self.failures.saturating_add(1);
+        if is_unencodable || self.failures >= PROBLEM_FAILURES_MIN {
+            self.problem = Some(reason);
+        }
+    }
+
+    fn forget_failures(&mut self) {
+        self.failures = 0;
+        self.problem = None;
     }
 
     /// Queues chunks of the leader's snapshot. If no store job is running, writes all queued chunks
@@ -672,6 +699,7 @@ impl SnapshotManager {
 
         self.newest = Some(snapshot.clone());
         self.corrupt_index = self.files.newest_corrupt();
+        self.forget_failures();
         snapshot
     }
 

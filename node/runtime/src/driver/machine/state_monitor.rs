@@ -25,10 +25,11 @@ pub(crate) struct StateMonitor {
     stalled_at: u64,
     transfer_at: u64,
     awaits_copy_since: Option<u64>,
+    published: Option<StateProblem>,
 }
 
 impl StateMonitor {
-    /// Publishes the state machine's problem, if any, and transfers leadership if it persists.
+    /// Finds the state machine's problem, if any, and transfers leadership if it persists.
     /// `save_error` is the reason why the database can't be saved.
     pub(crate) fn advance(
         &mut self,
@@ -50,7 +51,6 @@ impl StateMonitor {
 
             // A slow command stalls all members, so wait for the peers to announce their health.
             self.transfer_at = cx.ticks() + TRANSFER_DELAY_TIMEOUTS * election_ticks;
-            cx.report.write().set_state_problem(problem.clone());
             cx.problem = problem;
         }
 
@@ -68,6 +68,18 @@ impl StateMonitor {
             tracing::info!(node, "transferring leadership to member {to}, which is healthy");
             self.transfer_at = cx.ticks() + TRANSFER_PAUSE_TIMEOUTS * election_ticks;
             cx.raft.step(Input::Transfer { to });
+        }
+    }
+
+    /// Puts the problem into the member's report. `snapshot_error` counts only there: all members
+    /// usually fail at the same snapshots, so it is no reason to change the leader.
+    pub(crate) fn publish(&mut self, cx: &Context, snapshot_error: Option<&str>) {
+        let snapshot_problem =
+            snapshot_error.map(|reason| StateProblem::CannotSnapshot(reason.into()));
+        let problem = cx.problem.clone().or(snapshot_problem);
+        if problem != self.published {
+            cx.report.write().set_state_problem(problem.clone());
+            self.published = problem;
         }
     }
 

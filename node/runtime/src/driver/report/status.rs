@@ -343,15 +343,16 @@ impl Reporter {
         // `trails` is the member's lag in entries, `reached` describes the connection to the
         // member, and `owns_ppm` is its share of the keys in parts per million.
         let (matched, trails) = view.progress(node);
+        let owns_ppm = cx.report.read().placement.share_ppm(node.0);
         let status = MemberStatus {
             node: node.0,
             island: info.island.clone(),
             address: info.address.clone(),
-            owns_ppm: cx.report.read().placement.share_ppm(node.0),
+            owns_ppm,
             matched,
             trails,
             reached: if node == cx.me.node { Route::Local } else { Route::None }.encode(),
-            last_error: cx.problem.as_ref().filter(|_| node == cx.me.node).map(ToString::to_string),
+            last_error: if node == cx.me.node { describe_own_problem(cx) } else { None },
             ..MemberStatus::default()
         };
 
@@ -425,6 +426,10 @@ fn find_refusal(cx: &Context, sources: Sources<'_>, node: NodeId) -> Option<(Err
         (RefusalReason::Secret, message) => Some((ErrorCause::OtherSecret, message)),
         (_, message) => Some((ErrorCause::Handshake, message)),
     }
+}
+
+fn describe_own_problem(cx: &Context) -> Option<String> {
+    cx.report.read().state.as_ref()?.state_problem.as_ref().map(ToString::to_string)
 }
 
 fn incarnations(cx: &Context) -> BTreeMap<u64, IncarnationNumber> {
