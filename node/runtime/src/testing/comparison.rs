@@ -1,9 +1,11 @@
-//! [`Comparison`], which notices when the members of a test cluster compute different states. It
-//! adds no entry to the log and takes no virtual time, so it does not change a test's course.
+//! [`Comparison`], which notices when the members of a test cluster compute different states, or
+//! would lose a part of their state in a snapshot. It adds no entry to the log and takes no virtual
+//! time, so it does not change a test's course.
 
 use crate::state::replica::Observer;
 use crate::state::system::SharedState;
 use holm_raft_core::Index;
+use holm_state::codec::Expected;
 use holm_state::hash::StateHash;
 use holm_state::version::with_version;
 use holm_state::{StateHasher, StateMachine};
@@ -13,8 +15,10 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 /// The average size that is hashed for each entry. A larger state is hashed at fewer entries.
 const BYTES_PER_ENTRY: usize = 1024;
+/// Until a member has hashed this much, it skips no entry, because a short test has only a few.
+const INITIAL_BYTES: usize = 256 << 10;
 
-/// Panics when it is dropped, if states have differed.
+/// Panics when it is dropped, if states have differed or a snapshot was incomplete.
 #[derive(Default)]
 pub(super) struct Comparison(Arc<Mutex<Findings>>);
 
@@ -24,6 +28,9 @@ struct Findings {
     /// The first hash of each build at each index, and the member that has computed it.
     hashes: BTreeMap<Index, Vec<(u64, StateHash)>>,
     divergence: Option<String>,
+    /// A test that verifies the states judges them itself, and may expect a difference.
+    was_verified: bool,
+    snapshot_error: Option<String>,
 }
 
 impl Comparison {
@@ -38,18 +45,28 @@ impl Comparison {
     ) -> impl FnOnce(Arc<SharedState>) -> Observer<S> + use<S> {
         let findings = Arc::clone(&self.0);
         let mut stride = 1;
+        let mut total_bytes = 0;
         move |system| {
             Box::new(move |state, index| {
-                // A test that verifies the states judges them itself, and may expect a difference.
-                lock(&findings).is_disabled |= system.views.was_verified.load(Ordering::Relaxed);
-                if lock(&findings).is_disabled || !index.0.is_multiple_of(stride) {
+                lock(&findings).was_verified |= system.views.was_verified.load(Ordering::Relaxed);
+                let is_due = total_bytes < INITIAL_BYTES || index.0.is_multiple_of(stride);
+                if !is_due || lock(&findings).is_finished() {
                     return;
                 }
 
-                // With powers of two, members whose strides differ still share indexes.
-                if let Some((hash, bytes)) = with_version(system.version(), || summarize(state)) {
-                    stride = (bytes / BYTES_PER_ENTRY).next_power_of_two() as u64;
-                    lock(&findings).record(id, index, hash);
+                match check_snapshot(state, system.version()) {
+                    Ok(Summary { hash, bytes }) => {
+                        // With powers of two, members whose strides differ still share indexes.
+                        stride = (bytes / BYTES_PER_ENTRY).next_power_of_two() as u64;
+                        total_bytes += bytes;
+                        if let Some(hash) = hash {
+                            lock(&findings).record(id, index, hash);
+                        }
+                    }
+                    Err(reason) => {
+                        let subject = format!("a snapshot of member {id} after entry {index}");
+                        lock(&findings).snapshot_error = Some(format!("{subject} fails: {reason}"));
+                    }
                 }
             })
         }
@@ -59,19 +76,27 @@ impl Comparison {
 impl Drop for Comparison {
     fn drop(&mut self) {
         let findings = lock(&self.0);
-        if let Some(divergence) = &findings.divergence
-            && !findings.is_disabled
-            && !std::thread::panicking()
-        {
+        if findings.is_disabled || std::thread::panicking() {
+            return;
+        }
+
+        if let Some(divergence) = findings.divergence.as_ref().filter(|_| !findings.was_verified) {
             panic!(
                 "{divergence}; make `apply` deterministic and the snapshot complete, or call \
                  `ClusterBuilder::allow_divergence`"
             );
         }
+        if let Some(error) = &findings.snapshot_error {
+            panic!("{error} (`ClusterBuilder::allow_divergence` turns this check off)");
+        }
     }
 }
 
 impl Findings {
+    fn is_finished(&self) -> bool {
+        self.is_disabled || self.snapshot_error.is_some()
+    }
+
     fn record(&mut self, id: u64, index: Index, hash: StateHash) {
         let known = self.hashes.entry(index).or_default();
         match known.iter().find(|(_, first)| first.has_same_build(&hash)) {
@@ -87,14 +112,37 @@ impl Findings {
     }
 }
 
-/// Returns the hash of a state, and its encoded size.
-fn summarize<S: StateMachine>(state: &S) -> Option<(StateHash, usize)> {
-    let snapshot = state.snapshot();
-    let bytes = postcard::to_stdvec(&snapshot).ok()?.len();
+struct Summary {
+    /// `None` if `hash_state` has failed.
+    hash: Option<StateHash>,
+    /// The encoded size.
+    bytes: usize,
+}
 
+/// Takes a snapshot for the cluster's `version`, and checks that it restores the running state.
+fn check_snapshot<S: StateMachine>(state: &S, version: u32) -> Result<Summary, String> {
+    let snapshot = state.snapshot();
+    let expected = Expected::new(&snapshot, version, S::STATE_VERSION);
+    let (copy, bytes) = expected.round_trip(&snapshot)?;
+
+    // The hashes decide, because `hash_state` may exclude parts that are allowed to differ.
+    let restored = S::restore(copy).snapshot();
+    let field = expected.name_difference(&restored);
+    let hash = hash_of::<S>(snapshot, version);
+    let restored_hash = hash_of::<S>(restored, version);
+
+    if hash.as_ref().map(StateHash::unordered) != restored_hash.as_ref().map(StateHash::unordered) {
+        let name = std::any::type_name::<S>();
+        let field = field.unwrap_or("a part of the state".to_owned());
+        return Err(format!("`restore` of {name} changes {field}; make it undo `snapshot`"));
+    }
+    Ok(Summary { hash, bytes })
+}
+
+fn hash_of<S: StateMachine>(snapshot: S::Snapshot, version: u32) -> Option<StateHash> {
     let mut hasher = StateHasher::new(Arc::default());
-    S::hash_state(snapshot, &mut hasher).ok()?;
-    Some((hasher.finish(&(), S::STATE_VERSION).ok()?, bytes))
+    with_version(version, || S::hash_state(snapshot, &mut hasher)).ok()?;
+    hasher.finish(&(), S::STATE_VERSION).ok()
 }
 
 fn lock(findings: &Mutex<Findings>) -> MutexGuard<'_, Findings> {

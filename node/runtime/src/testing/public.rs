@@ -43,8 +43,9 @@ type StateFactory<S> = Box<dyn FnMut(&InnerCluster<S>, u64) -> S + Send + Sync>;
 /// Every method that takes an id panics if the cluster has no such member.
 ///
 /// Dropping the cluster panics if members of the same build have had different states in memory
-/// after the same entry, unless the test has called [`Node::verify`] or
-/// [`allow_divergence`](ClusterBuilder::allow_divergence).
+/// after the same entry, unless the test has called [`Node::verify`]. It also panics if a snapshot
+/// would not have restored such a state. [`allow_divergence`](ClusterBuilder::allow_divergence)
+/// turns both checks off.
 pub struct Cluster<S: StateMachine> {
     inner: InnerCluster<S>,
     new_state: StateFactory<S>,
@@ -388,8 +389,8 @@ impl<S: StateMachine> ClusterBuilder<S> {
         Self { skips_idle_ticks: false, ..self }
     }
 
-    /// Does not compare the members' states. Use this method if they differ on purpose, or if the
-    /// test counts the calls of `snapshot` or `hash_state`.
+    /// Compares neither the members' states nor their snapshots. Use this method if they differ on
+    /// purpose, or if the test counts the calls of `snapshot`, `restore` or `hash_state`.
     pub fn allow_divergence(self) -> Self {
         self.comparison.disable();
         self

@@ -220,3 +220,48 @@ async fn expected_divergence_does_not_panic() {
     allowed.node(1).propose(()).await.unwrap();
     assert_ne!(allowed.node(1).read(|it| it.0).await, allowed.node(2).read(|it| it.0).await);
 }
+
+#[derive(Clone, Default, serde::Serialize, serde::Deserialize)]
+struct Limits {
+    soft: u8,
+    #[serde(with = "crate::Since::<1>")]
+    hard: u8,
+}
+
+/// Its `restore` forgets one limit, and its version lacks the other.
+impl crate::StateMachine for Limits {
+    type Command = (u8, u8);
+    type Reply = ();
+    type Snapshot = Self;
+
+    fn apply(&mut self, (soft, hard): (u8, u8)) {
+        *self = Self { soft, hard };
+    }
+
+    fn snapshot(&self) -> Self {
+        self.clone()
+    }
+
+    fn restore(snapshot: Self) -> Self {
+        Self { soft: 0, ..snapshot }
+    }
+}
+
+/// Sets the limits after a verification, which must not end the check of snapshots.
+async fn set_limits(soft: u8, hard: u8) {
+    let cluster = Cluster::start(1, Limits::default).await;
+    assert!(cluster.node(1).verify().await.unwrap().all_match());
+    cluster.node(1).propose((soft, hard)).await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+#[should_panic(expected = "changes `Limits::soft`; make it undo `snapshot`")]
+async fn incomplete_restore_panics() {
+    set_limits(1, 0).await;
+}
+
+#[tokio::test(start_paused = true)]
+#[should_panic(expected = "would lose `Limits::hard`")]
+async fn field_above_state_version_panics() {
+    set_limits(0, 1).await;
+}
