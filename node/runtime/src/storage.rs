@@ -13,6 +13,7 @@ pub mod index_jump;
 pub(crate) mod initial_state;
 pub(crate) mod initial_version;
 pub(crate) mod island;
+pub(crate) mod joined;
 pub(crate) mod known_cluster;
 pub(crate) mod links;
 mod marker;

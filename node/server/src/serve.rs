@@ -20,7 +20,7 @@ use holm_runtime::config::stop::Stop;
 use holm_runtime::config::{Config, Listen, Start};
 use holm_runtime::handle::{Node, NodeBuilder, NodeInternals};
 use holm_runtime::health::status::Status;
-use holm_runtime::storage::open::{JOIN_HINT, OpenError};
+use holm_runtime::storage::open::{JOIN_HINT, OpenError, WAIT_HINT};
 use holm_runtime::store::Store;
 use rustix::io::Errno;
 use std::convert::Infallible;
@@ -304,7 +304,8 @@ impl ServeError {
 /// Formats a library error, replacing its advice about library calls with the equivalent
 /// `holm serve` flag.
 fn with_cli_hint(reason: impl ToString) -> String {
-    reason.to_string().replace(JOIN_HINT, "start without --bootstrap")
+    let hint = "start without --bootstrap";
+    reason.to_string().replace(WAIT_HINT, hint).replace(JOIN_HINT, hint)
 }
 
 /// Returns the hint for an I/O error in the data directory, with a leading `"; "`.

@@ -51,8 +51,8 @@ pub enum Error {
         limit: &'static str,
     },
     /// The command took effect when it was first proposed with this idempotency key, but its reply
-    /// is gone: it exceeded 1 MiB and was evicted from a full cache, or does not survive its encoding,
-    /// which the member's log output reports.
+    /// is gone: it exceeded 1 MiB and was evicted from a full cache, or does not survive its
+    /// encoding, which the member's log output reports.
     ReplyLost,
     /// The session of a [`Client`](crate::Client) has expired. The command had no effect.
     SessionExpired,
@@ -263,7 +263,8 @@ impl Error {
             // A client makes several attempts, so the wait of the last one would mislead.
             Self::Unavailable { .. } => ErrorMessage::new(
                 "no leader reached a quorum in time, or this member is behind it",
-                "nothing was changed, try again",
+                "nothing was changed, try again, unless this member was never told to form a \
+                 cluster (`form_if_new`) or to join one",
             ),
             Self::Unknown { .. } => ErrorMessage::new(
                 "the outcome is unknown after the timeout",

@@ -36,6 +36,7 @@ use std::time::Duration;
 pub(crate) struct StoredProgress {
     /// Whether the storage belongs to a cluster, even if corruption has taken its configuration.
     pub(crate) is_formed: bool,
+    pub(crate) has_joined: bool,
     pub(crate) known_cluster: Option<NodeId>,
     pub(crate) restoration: Restoration,
     pub(crate) initial_version: Option<InitialVersion>,
@@ -55,10 +56,17 @@ pub(crate) struct Startup {
 
 impl Startup {
     pub(crate) fn new(cx: &Context, options: DriverOptions, stored: StoredProgress) -> Self {
-        let StoredProgress { is_formed, known_cluster, restoration, mut initial_version } = stored;
+        let StoredProgress {
+            is_formed,
+            has_joined,
+            known_cluster,
+            restoration,
+            mut initial_version,
+        } = stored;
         let instructions = Instructions {
             mode: options.start_mode(cx.config.start),
-            join_if_formed: options.join_if_formed,
+            // The cluster that has admitted this storage is no reason to stop.
+            join_if_formed: options.join_if_formed || has_joined,
             backup: restoration.backup(),
         };
         let intent = if is_formed {
@@ -84,9 +92,15 @@ impl Startup {
         let node = cx.config.node;
         let incarnation = IncarnationNumber(cx.me.incarnation.0);
         match startup.lifecycle.phase() {
-            Phase::Joining => {
+            Phase::Joining if has_joined || is_formed => {
                 tracing::info!(node, %incarnation, "waiting to be added to the cluster")
             }
+            Phase::Joining => tracing::info!(
+                node,
+                %incarnation,
+                "waiting to be added to the cluster; this member has joined none, and was not told \
+                 to form one (with --bootstrap-if-empty, or `form_if_new` in a program)"
+            ),
             Phase::Listening | Phase::Forming => {
                 tracing::info!(node, "waiting for all members to start, to form the cluster")
             }

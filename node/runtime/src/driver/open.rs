@@ -180,8 +180,9 @@ pub(super) async fn open(
     log_outdated_file(&cx);
 
     let is_formed = is_formed(&storage)?;
-    let known_cluster = files.known_cluster;
-    let stored = StoredProgress { is_formed, known_cluster, restoration, initial_version };
+    let MemberFiles { has_joined, known_cluster, .. } = files;
+    let stored =
+        StoredProgress { is_formed, has_joined, known_cluster, restoration, initial_version };
     let rollbacks = RollbackDetector::new(&files);
     let access = access.with_stored(storage.last_membership_index(), files.endorsements);
     let committed = cx.raft.status_summary().committed;

@@ -154,12 +154,12 @@ impl<S: StateMachine> NodeBuilder<S> {
 
     /// If `true`, the member decides from its storage how to start, and ignores [`Config::start`].
     /// A member that belongs to no cluster yet forms one with the other members of the topology. A
-    /// member that already belongs to a cluster resumes. A service can therefore use the same code
-    /// for every start. Default: `false`.
+    /// member that already belongs to a cluster, or has joined one with a ticket, resumes. A
+    /// service can therefore use the same code for every start. Default: `false`.
     ///
     /// If the member's disk was lost, the other members refuse to form the cluster again, and the
     /// member stops with [`Stop::Refused`](crate::Stop::Refused). Open such a member with
-    /// [`Start::Join`](crate::Start::Join) and [readmit it](crate::members::Change::Readmit).
+    /// [`join_if_formed`](Self::join_if_formed), and [readmit it](crate::members::Change::Readmit).
     /// If all members of the topology lose their disks, they form a new, empty cluster.
     ///
     /// The only member of a topology, if it has a disk and an address, listens for 2.5 s before it

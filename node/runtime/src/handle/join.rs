@@ -28,6 +28,7 @@ use crate::handle::{Deadline, Handle, Node, Untyped};
 use crate::messages::join_protocol::{
     Admission, JoinRequest, JoinResponse, ResponseKey, consumer_id, decode, encode,
 };
+use crate::storage::joined;
 use crate::storage::open::{OpenError, durable_state, open_or_create};
 use holm_raft_core::{MemberId, bug};
 use holm_state::extension::Extension;
@@ -341,7 +342,8 @@ impl TicketKind {
 /// responds. Through the witness, it gets the island of the replaced member, or `island-ID`.
 ///
 /// On success, `config.topology` lists all members. Then open the member in the same
-/// `env` with [`Start::Join`](crate::Start::Join), and the leader replicates the log to the member.
+/// `env` with [`Start::Join`](crate::Start::Join) or `form_if_new`, and the leader replicates the
+/// log to the member.
 ///
 /// The ticket determines whether the new member is the witness, whose default island is that of the
 /// witness it replaces, or [`Topology::WITNESS_ISLAND`]. If the new member's entry is
@@ -443,7 +445,7 @@ async fn request_admission(
             Ok(Some(JoinResponse::Later(why))) => why,
             Ok(Some(JoinResponse::Admitted(admission))) => {
                 config.topology = topology_from_admission(admission, address)?;
-                return Ok(());
+                return record_admission(env);
             }
             Ok(Some(_)) => format!("{address} sent an unexpected response"),
         };
@@ -533,6 +535,13 @@ fn load_or_create_identity(config: &Config, env: &Environment) -> Result<MemberI
         return Err(JoinError::Formed { node: member.node.0 });
     }
     Ok(member)
+}
+
+/// Records that the storage has a cluster, although its log stays empty until the leader reaches
+/// it.
+fn record_admission(env: &Environment) -> Result<(), JoinError> {
+    let failure = |error| OpenError::Storage(format!("recording the admission failed: {error}"));
+    Ok(joined::save(&*env.disk).map_err(failure)?)
 }
 
 /// Sends a join request. The link or the name lookup may be slow, so the timeout for connecting

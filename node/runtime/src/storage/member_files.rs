@@ -8,7 +8,7 @@ use super::endorsements::{self, EndorsementRecord};
 use super::initial_state::{self, InitialState};
 use super::promise::PromiseRecord;
 use super::staged_files::{self, Progress};
-use super::{capabilities, identity, initial_version, known_cluster, record_file, witness};
+use super::{capabilities, identity, initial_version, joined, known_cluster, record_file, witness};
 use crate::compat::releases::AgedConfirmation;
 use crate::messages::identity::Identity;
 use crate::messages::origin::{Fingerprint, Origin};
@@ -38,6 +38,8 @@ pub(crate) struct MemberFiles {
     pub(crate) alarm: Option<Alarm>,
     /// A member that has called from an existing cluster while this storage was empty.
     pub(crate) known_cluster: Option<NodeId>,
+    /// Whether a cluster has admitted this storage with a ticket.
+    pub(crate) has_joined: bool,
     pub(crate) is_witness: bool,
     /// The names of the corrupt files.
     pub(crate) corrupt: Vec<&'static str>,
@@ -73,6 +75,7 @@ impl MemberFiles {
             promise: PromiseRecord::new(&names),
             alarm: Alarm::find(&names),
             known_cluster: known_cluster::find(&names),
+            has_joined: exists(joined::MARKER),
             is_witness: exists(witness::MARKER),
             corrupt,
         })

@@ -78,6 +78,8 @@ holm_state::debug_with_message!(
 /// The hint for a member that cannot bootstrap because its cluster exists. The `holm` binary
 /// replaces this text in error messages with advice for its command line.
 pub const JOIN_HINT: &str = "open it with `Start::Join`";
+/// The same for a member whose storage is empty.
+pub const WAIT_HINT: &str = "open it with `Start::Join` or `join_if_formed(true)`";
 
 /// A leader transfers its leadership once a write has stalled for this many election timeouts.
 const STALLED_WRITE_TIMEOUTS: u32 = 4;

@@ -4,9 +4,9 @@ use crate::handle::NodeInternals;
 use crate::join::join;
 use crate::members::{Change, MemberRole};
 use crate::store::{self, Store};
-use crate::testing::{Cluster, Medium, TIMEOUT, wait_until};
+use crate::testing::{Cluster, Medium, TIMEOUT, wait_for_status, wait_until};
 use crate::topology::Member;
-use crate::{Error, Node, ProposeOptions};
+use crate::{Error, Node, ProposeOptions, Role};
 use std::time::Duration;
 use tokio::time::timeout;
 
@@ -110,4 +110,23 @@ async fn idle_learner_of_large_cluster_refreshes_status_on_request() {
     let before = received_bytes();
     learner.handle().refresh_status().await;
     assert!(received_bytes() > before);
+}
+
+#[tokio::test(start_paused = true)]
+async fn admitted_member_with_form_if_new_waits_for_its_entries() {
+    let mut cluster = Cluster::<Store>::new(3).with_island("edge", &[]).started().await;
+    let [leader, ..] = cluster.leader_and_followers::<3>().await;
+    let id = admit_learner(&mut cluster, None).await;
+
+    // Without a leader, only the refusals of the other founders arrive.
+    let followers: Vec<_> = (1..=3).filter(|id| *id != leader).collect();
+    cluster.kill(leader);
+    cluster.kill(followers[0]);
+    let builder = cluster.builder(id).form_if_new(true);
+    let node = builder.open(Store::default()).await.unwrap();
+    wait_for_status(&node, |status| !matches!(status.role(), Role::Forming)).await;
+    assert_eq!(node.status_now().role(), Role::Waiting);
+
+    cluster.restart(leader).await;
+    assert_eq!(node.read(|_| ()).await, Ok(()));
 }

@@ -12,7 +12,7 @@ use super::listening::Listener;
 use crate::config::stop::Stop;
 use crate::messages::origin::{Fingerprint, Origin};
 use crate::storage::index_jump::may_start_epoch;
-use crate::storage::open::JOIN_HINT;
+use crate::storage::open::WAIT_HINT;
 use holm_raft_core::{Configuration, NodeId};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -307,7 +307,7 @@ impl Lifecycle {
 
         Err(Stop::Refused(format!(
             "cluster {} was formed already, according to member {peer}, and this storage is not \
-             part of it; {JOIN_HINT}, and add this member to the cluster",
+             part of it; {WAIT_HINT}, and add this member to the cluster",
             setup.cluster
         )))
     }

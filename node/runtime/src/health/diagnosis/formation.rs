@@ -48,7 +48,7 @@ impl Cluster<'_> {
                 "if the cluster exists, run `holm topology --update FILE`, and add or replace \
                  {waiting} through one of them; if no member has data, see \
                  `holm restore --help`, or restart {waiting} with --bootstrap-if-empty to form an \
-                 empty cluster"
+                 empty cluster (in a program: `form_if_new`)"
             )
         };
 
