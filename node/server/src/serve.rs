@@ -168,6 +168,7 @@ async fn run_member(
 
     let serving = async {
         tokio::select! {
+            stop = node.stopped() => Err(ServeError::Stopped { node: node.id(), stop }),
             served = serve_http(server, listener, &thread, http_options.thread_layout) => served,
             never = end_long_polls(&control, &http_routes) => match never {},
             never = store_limit.enforce(&node, admin.gate.slots()) => match never {},
@@ -176,9 +177,8 @@ async fn run_member(
             }
         }
     };
-    let load = || load_config().map(|options| options.admin);
-    let on_stop = |stop| Err(ServeError::Stopped { node: node.id(), stop });
-    admin.supervise(node.handle(), &control, drain_timeout, serving, load, on_stop).await
+    let load = || Some(load_config().map(|options| options.admin));
+    admin.supervise(node.handle(), &control, drain_timeout, serving, load).await
 }
 
 /// Warns once the cluster has a member that `topology` lacks. A bootstrap waits only for the listed

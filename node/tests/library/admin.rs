@@ -2,7 +2,9 @@
 
 use axum::body::Body;
 use axum::http::Request;
-use holm::admin::Admin;
+use holm::Stop;
+use holm::admin::{Admin, Stopping};
+use holm::members::Change;
 use holm::store::Store;
 use holm::testing::Cluster;
 use std::time::Duration;
@@ -19,4 +21,25 @@ async fn admin_router_responds_after_idle_time() {
         let request = Request::get(path).header("host", "localhost").body(Body::empty()).unwrap();
         assert_eq!(router.clone().oneshot(request).await.unwrap().status(), 200, "{path}");
     }
+}
+
+/// Sockets and signals need real time.
+#[tokio::test]
+async fn service_finishes_after_the_removal_of_its_member() {
+    let cluster = holm_runtime::testing::Cluster::<Store>::start(2).await;
+    let admin = Admin::from_toml("http = '127.0.0.1:0'").unwrap();
+
+    let mut has_finished = false;
+    let service = async |stopping: Stopping| {
+        let first = cluster[1].clone();
+        tokio::spawn(async move { first.change_members(Change::Remove { node: 2 }, None).await });
+        stopping.await;
+        tokio::task::yield_now().await;
+        has_finished = true;
+        Err("a consequence of the removal".into())
+    };
+
+    let error = admin.run(&cluster[2], service).await.unwrap_err();
+    assert!(matches!(error.downcast_ref(), Some(Stop::Removed(_))), "{error}");
+    assert!(has_finished);
 }

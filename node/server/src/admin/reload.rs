@@ -13,18 +13,23 @@ pub const RELOAD_SOCKET_VARIABLE: &str = "HOLM_RELOAD_SOCKET";
 /// The response after a successful reload. Any other response is an error message.
 pub const RELOADED: &str = "the secrets, tokens and certificates were reloaded";
 
+const NO_FILE: &str = "tokens and certificates for HTTP were not reloaded, because the program's \
+    settings have no file";
+
 pub(super) struct Reloader<'a, L> {
     pub(super) admin: &'a Admin,
     pub(super) node: &'a Handle,
-    /// Reads the settings again.
+    /// Reads the settings again, or returns `None` if they have no file.
     pub(super) load: L,
 }
 
-impl<L: Fn() -> Result<Admin, FileError>> Reloader<'_, L> {
+impl<L: Fn() -> Option<Result<Admin, FileError>>> Reloader<'_, L> {
     /// Reloads the files, and logs and returns what was rejected.
     async fn reload(&self) -> Vec<String> {
         let secrets = self.admin.reload_secrets(self.node).await;
-        let serving = (self.load)().and_then(|new| self.admin.reload_serving(&new));
+        let settings = (self.load)();
+        let has_file = settings.is_some();
+        let serving = settings.map_or(Ok(()), |new| self.admin.reload_serving(&new?));
         record_reload(self.node, &secrets, &serving);
 
         let outcome = "were not reloaded, the previous ones stay in effect";
@@ -34,7 +39,17 @@ impl<L: Fn() -> Result<Admin, FileError>> Reloader<'_, L> {
                 .err()
                 .map(|error| format!("tokens and certificates for HTTP {outcome}: {error}")),
         ];
-        errors.into_iter().flatten().inspect(|error| tracing::error!("{error}")).collect()
+        let mut errors: Vec<_> = errors.into_iter().flatten().collect();
+        for error in &errors {
+            tracing::error!("{error}");
+        }
+
+        // Only the caller is told, because no later reload could end such a problem.
+        if !has_file {
+            tracing::info!("{NO_FILE}");
+            errors.push(NO_FILE.to_owned());
+        }
+        errors
     }
 
     pub(super) async fn serve_signal(&self, signal: &Notify) -> Infallible {
@@ -92,4 +107,20 @@ fn bind(path: &std::path::Path) -> std::io::Result<tokio::net::UnixListener> {
     let listener = tokio::net::UnixListener::bind(path)?;
     std::fs::set_permissions(path, std::fs::Permissions::from_mode(0o600))?;
     Ok(listener)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use holm_runtime::testing::{Cluster, Counter};
+
+    #[tokio::test(start_paused = true)]
+    async fn reload_without_a_file_is_no_problem() {
+        let cluster = Cluster::<Counter>::start(1).await;
+        let admin = Admin::from_toml("").unwrap();
+        let node = holm_runtime::handle::NodeInternals::handle(&cluster[1]);
+
+        assert_eq!(Reloader { admin: &admin, node, load: || None }.reload().await, [NO_FILE]);
+        assert_eq!(cluster[1].diagnose().await.problems, []);
+    }
 }

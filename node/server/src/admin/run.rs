@@ -8,6 +8,7 @@ use crate::connections::Routes;
 use crate::signals::{ABORT_TIMEOUT, Control, drain_timeout};
 use crate::tls::expiry;
 use crate::{http, systemd};
+use futures_util::FutureExt;
 use holm_runtime::cluster::topology::FileError;
 use holm_runtime::handle::{Handle, NodeInternals};
 use holm_runtime::{Node, StateMachine, StateResult, Stop};
@@ -26,10 +27,13 @@ impl Admin {
     /// does. Without a service, pass `async |_| Ok(())`.
     ///
     /// - Once the API listens, it tells systemd that a unit with `Type=notify` is ready.
-    /// - SIGHUP and `holm reload` [reload](Self::reload) the files.
+    /// - SIGHUP and `holm reload` [reload](Self::reload) the files. After
+    ///   [`from_toml`](Self::from_toml), they reload only the secrets.
     /// - After SIGTERM or Ctrl-C, the requests of the API and of `service` get about 3 s to finish.
     ///   Then the member transfers its leadership, and stops. The call returns after 5 s at the
     ///   latest, or at a second signal.
+    /// - If the member stops first, as after its removal or [`Node::shutdown`], `service` gets the
+    ///   same notice and the same time.
     ///
     /// The signal handlers stay installed. Dropping the future leaves the member running.
     ///
@@ -51,7 +55,7 @@ impl Admin {
         routes: Routes,
         service: impl FnOnce(Stopping) -> F,
     ) -> StateResult<()> {
-        let (control, signals) = Control::with_handler(std::future::pending())?;
+        let (control, signals) = Control::with_handler(node.stopped().map(drop))?;
         let listener = self.bind().await?;
         self.announce(node, &listener);
 
@@ -63,29 +67,32 @@ impl Admin {
         let service = service(Box::pin(control.stopping()));
         let serving = async { tokio::try_join!(api, service).map(drop) };
 
-        let load = || match &self.directory {
-            Some(directory) => Settings::load(directory, |settings| self.read_again(settings)),
-            None => Err(FileError::new("", "the settings have no file", "use `Admin::from_dir`")),
+        let load = || {
+            let directory = self.directory.as_ref()?;
+            Some(Settings::load(directory, |settings| self.read_again(settings)))
         };
-        let on_stop = |stop| if matches!(stop, Stop::Shutdown) { Ok(()) } else { Err(stop.into()) };
-        let member = self.supervise(node, &control, drain_timeout, serving, load, on_stop);
-        tokio::select! {
-            result = member => result,
+        let result = tokio::select! {
+            result = self.supervise(node, &control, drain_timeout, serving, load) => result,
             () = signals => Ok(()),
+        };
+
+        // The member's stop is the cause of any failure of the service after it.
+        match node.stopped().now_or_never() {
+            None | Some(Stop::Shutdown) => result,
+            Some(stop) => Err(stop.into()),
         }
     }
 
-    /// Reports readiness, and handles reloads with the settings from `load`. Shuts the member down
-    /// once `serving` has ended, which may take `drain_timeout` after a stop signal. `on_stop`
-    /// gives the result if the member stops first.
+    /// Reports readiness, and handles reloads with the settings from `load`, if they have a file.
+    /// Shuts the member down once `serving` has ended, which may take `drain_timeout` after a stop
+    /// signal.
     pub(crate) async fn supervise<E>(
         &self,
         node: &Handle,
         control: &Control,
         drain_timeout: Duration,
         serving: impl Future<Output = Result<(), E>>,
-        load: impl Fn() -> Result<Self, FileError>,
-        on_stop: impl FnOnce(Stop) -> Result<(), E>,
+        load: impl Fn() -> Option<Result<Self, FileError>>,
     ) -> Result<(), E> {
         let reloader = Reloader { admin: self, node, load };
         let reload_socket = reloader.serve_socket();
@@ -100,7 +107,6 @@ impl Admin {
         let result = tokio::select! {
             served = serving => served,
             () = overdue => Ok(()),
-            stop = node.stopped() => on_stop(stop),
             never = expiry::monitor(node, &self.certificates) => match never {},
             never = reloader.serve_signal(&control.reload) => match never {},
             never = reload_socket => match never {},
