@@ -23,6 +23,7 @@ use crate::messages::control::ControlMessage;
 use crate::state::envelope::{self, Dedup, Envelope};
 use crate::state::system::{Command, SharedState};
 use crate::storage::export::Export;
+use crate::storage::member_files;
 use bytes::Bytes;
 use capability_table::CapabilityTable;
 use file_queue::FileQueue;
@@ -480,8 +481,9 @@ impl Context {
         let Some(shutdown) = &self.shutdown else { return Ok(()) };
         let awaits_transfer = self.is_leader() && self.best_successor().is_some();
         let awaits_entry = shutdown.clock_entry_after.is_some_and(|index| self.awaits_entry(index));
+        let awaits_file = !self.files.is_saved(member_files::ISOLATION);
 
-        let is_waiting = awaits_transfer || awaits_entry || !is_drained;
+        let is_waiting = awaits_transfer || awaits_entry || awaits_file || !is_drained;
         if is_waiting && !self.schedule.has_reached(shutdown.deadline) {
             return Ok(());
         }

@@ -33,6 +33,8 @@ impl Driver {
         if !self.cx.is_stopping() && self.startup.lifecycle.handles(InputKind::QuorumRequest) {
             clock_entry_after = ClockEntries::propose_before_stop(&mut self.cx, &self.log.writer);
         }
+
+        self.machine.isolation.before_stop(&self.cx);
         self.cx.begin_shutdown(Stop::Shutdown, clock_entry_after);
     }
 

@@ -5,6 +5,7 @@ pub(crate) mod clock_entries;
 pub(crate) mod export;
 pub(crate) mod identity;
 pub(crate) mod initial_state;
+mod isolation;
 pub(crate) mod snapshots;
 mod space_monitor;
 pub(crate) mod state_monitor;
@@ -12,17 +13,14 @@ pub(crate) mod state_monitor;
 use crate::config::stop::Stop;
 use crate::driver::context::Context;
 use crate::driver::log::writer::LogWriter;
-use crate::storage::member_files::Update;
 use applier_handle::ApplierHandle;
 use clock_entries::ClockEntries;
 use holm_wal::Snapshot;
 use identity::IdentityCheck;
+use isolation::IsolationSaver;
 use snapshots::SnapshotManager;
 use space_monitor::SpaceMonitor;
 use state_monitor::StateMonitor;
-
-/// The interval at which a member without a leader saves the time that it has measured.
-const ISOLATION_INTERVAL_MS: u64 = 60_000;
 
 pub(crate) struct Machine {
     pub(crate) applier: ApplierHandle,
@@ -31,8 +29,7 @@ pub(crate) struct Machine {
     pub(crate) clock_entries: ClockEntries,
     monitor: StateMonitor,
     space: SpaceMonitor,
-    /// The earliest clock reading for the next save of the isolation.
-    next_isolation_ms: u64,
+    pub(crate) isolation: IsolationSaver,
 }
 
 impl Machine {
@@ -53,7 +50,7 @@ impl Machine {
             clock_entries: ClockEntries::default(),
             monitor,
             space: SpaceMonitor::new(cx),
-            next_isolation_ms: 0,
+            isolation: IsolationSaver::default(),
         }
     }
 
@@ -61,6 +58,7 @@ impl Machine {
     pub(crate) fn advance(&mut self, cx: &mut Context) -> Result<(), Stop> {
         self.identity.advance(cx, &self.applier)?;
         self.space.advance(cx, self.snapshots.usual_bytes());
+        self.isolation.advance(cx);
 
         // The exporter saves copies of the database for other members.
         let exporter = self.snapshots.exporter.as_mut();
@@ -74,16 +72,6 @@ impl Machine {
         }
 
         Ok(())
-    }
-
-    /// Saves the time since the last entry, so that a restart revives no expired session token.
-    pub(crate) fn save_isolation(&mut self, cx: &Context, now: u64) {
-        if now >= self.next_isolation_ms
-            && let Some(isolation) = cx.system.isolation()
-        {
-            self.next_isolation_ms = now + ISOLATION_INTERVAL_MS;
-            cx.files.save(Update::Isolation(isolation));
-        }
     }
 
     /// If a lost database must be fetched, returns the index that the copy must reach.

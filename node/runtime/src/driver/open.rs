@@ -350,7 +350,8 @@ async fn open_replica(
     files: &MemberFiles,
     raft: &Raft,
 ) -> Result<OpenedReplica, OpenError> {
-    system.resume(previous_run::read(storage, raft.status_summary().committed), files.isolation);
+    let previous_run = previous_run::read(storage, raft.status_summary().committed);
+    system.resume(previous_run, files.isolation, files.expired_tokens.clone());
 
     let home = storage.home(system.name(), &env.disk);
     let snapshot = storage.snapshot.clone();

@@ -8,6 +8,7 @@ use crate::StateMachine;
 use crate::config::metrics::CredentialKind;
 use crate::handle::Node;
 use crate::state::system::epochs::Subject;
+use crate::state::system::expired_tokens::DatedToken;
 use holm_raft_core::bug;
 use serde::de::DeserializeOwned;
 use std::fmt;
@@ -156,6 +157,7 @@ impl<S: StateMachine> Opener<S> {
         }
         let context = shared.context().ok_or(OpenFailure::Behind)?;
 
+        let id = token.id();
         let number = token.key;
         let (key, key_use) = match shared.key_cache.find(number) {
             Lookup::Key(key, key_use) => (key, Some(key_use)),
@@ -168,19 +170,15 @@ impl<S: StateMachine> Opener<S> {
             token.open(&key, context, shared.supported_version).ok_or(OpenFailure::Invalid)?;
         let key_use = key_use.ok_or(OpenFailure::Invalid)?;
 
-        // An estimate of the log time (the leader's clock), in milliseconds.
-        let now = shared.system.now().0;
-        let left_ms = metadata.expires().saturating_sub(now);
         if let Some(stamp) = metadata.subject {
             if shared.system.may_have_revoked(number, Some(Subject(stamp.subject))) {
                 return Err(OpenFailure::Behind);
             }
             self.check_not_revoked(stamp)?;
         }
-        if left_ms == 0 {
-            return Err(OpenFailure::Invalid);
-        }
 
+        let dated = DatedToken { issued: metadata.issued, expires: metadata.expires(), id };
+        let left_ms = shared.system.check_expiry(dated).ok_or(OpenFailure::Invalid)?;
         Ok(Opened { state, left_ms, origin: TokenOrigin { key: number, metadata }, key_use })
     }
 

@@ -172,6 +172,12 @@ impl Token {
         Some(Self { bytes, header_len, key })
     }
 
+    /// Returns the start of the random nonce.
+    pub(crate) fn id(&self) -> u64 {
+        let start = self.bytes[self.header_len..].first_chunk().expect("a token has a nonce");
+        u64::from_le_bytes(*start)
+    }
+
     /// Decrypts the token. Returns `None` if the token was altered, or sealed with another key or
     /// context. `supported` is the `STATE_VERSION` of this build.
     pub(crate) fn open<T: DeserializeOwned>(

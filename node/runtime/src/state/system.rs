@@ -8,6 +8,7 @@
 
 pub(crate) mod claims;
 pub(crate) mod epochs;
+pub(crate) mod expired_tokens;
 pub(crate) mod keys;
 pub(crate) mod previous_run;
 mod shared;

@@ -13,14 +13,16 @@ use crate::compat::releases::AgedConfirmation;
 use crate::messages::identity::Identity;
 use crate::messages::origin::{Fingerprint, Origin};
 use crate::state::system::Isolation;
+use crate::state::system::expired_tokens::ExpiredTokens;
 use bytes::Bytes;
 use holm_raft_core::{MemberId, Metadata, NodeId, bug};
 use holm_wal::{Disk, Error};
 use std::io;
 
 const HISTORY: &str = "history";
-/// The body is an [`Isolation`] in postcard.
-const ISOLATION: &str = "isolation";
+/// The body is an [`Isolation`] and the [`ExpiredTokens`] in postcard. 0.1.5 writes and reads only
+/// the former.
+pub(crate) const ISOLATION: &str = "isolation";
 
 /// The contents of all small files. A corrupt file counts as absent.
 pub(crate) struct MemberFiles {
@@ -32,6 +34,7 @@ pub(crate) struct MemberFiles {
     pub(crate) initial_state: Option<InitialState>,
     pub(crate) initial_version: Option<u32>,
     pub(crate) isolation: Isolation,
+    pub(crate) expired_tokens: ExpiredTokens,
     pub(crate) origin: Option<Origin>,
     pub(crate) staging: Progress,
     pub(crate) promise: PromiseRecord,
@@ -62,6 +65,9 @@ impl MemberFiles {
             Ok(body.unwrap_or_default())
         };
 
+        let body = read(ISOLATION)?;
+        let (isolation, rest) = postcard::take_from_bytes(&body).unwrap_or_default();
+
         Ok(Self {
             history: read(HISTORY)?.into(),
             identity: identity::decode(&read(identity::FILE)?),
@@ -69,7 +75,8 @@ impl MemberFiles {
             endorsements: EndorsementRecord::decode(&read(endorsements::FILE_NAME)?),
             initial_state: InitialState::decode(&read(initial_state::FILE)?),
             initial_version: initial_version::decode(&read(initial_version::FILE)?),
-            isolation: postcard::from_bytes(&read(ISOLATION)?).unwrap_or_default(),
+            isolation,
+            expired_tokens: postcard::from_bytes(rest).unwrap_or_default(),
             origin: staged_files::decode_origin(&read(staged_files::ORIGIN)?),
             staging: Progress::find(&names),
             promise: PromiseRecord::new(&names),
@@ -100,7 +107,7 @@ pub(crate) enum Update {
     Capabilities(Vec<AgedConfirmation>),
     Endorsements(EndorsementRecord),
     InitialVersion(u32),
-    Isolation(Isolation),
+    Isolation(Isolation, ExpiredTokens),
     Alarm(Alarm),
     KnownCluster(Option<NodeId>),
     /// The staged backup with this fingerprint is no longer needed.
@@ -116,7 +123,7 @@ impl Update {
             Self::Capabilities(_) => capabilities::FILE,
             Self::Endorsements(_) => endorsements::FILE_NAME,
             Self::InitialVersion(_) => initial_version::FILE,
-            Self::Isolation(_) => ISOLATION,
+            Self::Isolation(..) => ISOLATION,
             Self::Alarm(alarm) => alarm.file_name(),
             Self::KnownCluster(_) => known_cluster::FILE,
             Self::Restored(_) => "restored-FINGERPRINT",
@@ -131,8 +138,9 @@ impl Update {
             Self::Capabilities(voters) => capabilities::save(disk, me, voters),
             Self::Endorsements(record) => record.save(disk, me),
             Self::InitialVersion(version) => initial_version::save(disk, me, *version),
-            Self::Isolation(isolation) => {
-                let body = postcard::to_stdvec(isolation).expect("numbers are serializable");
+            Self::Isolation(isolation, expired_tokens) => {
+                let body = postcard::to_stdvec(&(isolation, expired_tokens));
+                let body = body.expect("numbers are serializable");
                 record_file::save(disk, ISOLATION, me, &body)
             }
             Self::Alarm(alarm) => alarm.save(disk),

@@ -86,6 +86,57 @@ async fn tokens_expire_in_isolation_across_restarts() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn expired_tokens_stay_refused_when_log_time_goes_back() {
+    let mut cluster = unstarted().started().await;
+    let before = sessions(&cluster[1]).await;
+    let old = seal(&before, "ada");
+    sleep(2 * SECOND).await;
+    cluster[1].propose(Command::Add { name: "sum".into(), by: 1 }).await.unwrap();
+
+    // Without a quorum, the member's clock runs on while log time stands still.
+    cluster.stop([2, 3]).await;
+    wait_until(async || cluster[1].status_now().leader.is_none()).await;
+    let recent = seal(&before, "bob");
+    cluster.clock(1).advance(13 * HOUR);
+    assert!(!opens(&before, &recent));
+
+    cluster.open(2).await;
+    cluster.open(3).await;
+    cluster[2].read(|_| ()).await.unwrap();
+    let fresh = seal(&sessions(&cluster[2]).await, "eve");
+    cluster[1].propose(Command::Add { name: "sum".into(), by: 1 }).await.unwrap();
+    let opened = |sessions| [&old, &recent, &fresh].map(|token| opens(sessions, token));
+    assert_eq!(opened(&before), [false, false, true]);
+
+    sleep(3 * SECOND).await;
+    let after = sessions(&boot_alone(&mut cluster, 1).await).await;
+    assert_eq!(opened(&after), [false, false, true]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn short_runs_add_up_to_the_lifetime_of_a_token() {
+    let options = || SessionOptions { life: 100 * SECOND, ..SessionOptions::new("app") };
+    for (is_clean_stop, runs) in [(true, 4), (false, 6)] {
+        let mut cluster = unstarted().started().await;
+        let token = seal(&cluster[1].sessions(options()).await.unwrap(), "ada");
+        sleep(2 * SECOND).await;
+
+        boot_alone(&mut cluster, 1).await;
+        for run in 0..runs {
+            let alone = cluster[1].sessions(options()).await.unwrap();
+            assert!(run > 3 || opens(&alone, &token), "run {run}");
+            sleep(30 * SECOND).await;
+
+            if !is_clean_stop {
+                cluster.kill(1);
+            }
+            cluster.restart(1).await;
+        }
+        assert!(!opens(&cluster[1].sessions(options()).await.unwrap(), &token), "{runs} runs");
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn power_cut_under_load_keeps_all_but_two_seconds() {
     const WRITES_PER_SECOND: u32 = 20;
     let mut cluster = Cluster::<Store>::start(3).await;

@@ -2,6 +2,7 @@
 //! other tasks read it under a lock without going through the applier.
 
 use super::epochs::Subject;
+use super::expired_tokens::{DatedToken, ExpiredTokens};
 use super::previous_run::PreviousRun;
 use super::{Command, Reply, State};
 use crate::cluster::capabilities::{Capabilities, Capability};
@@ -91,6 +92,9 @@ struct AppliedState {
     previous_run: PreviousRun,
     /// What earlier processes of this member have measured.
     earlier_isolation: Isolation,
+    expired_tokens: ExpiredTokens,
+    /// Whether `expired_tokens` has changed since it was last handed out for saving.
+    has_unsaved_expiry: bool,
 }
 
 /// The time for which a member has run without applying an entry.
@@ -118,6 +122,8 @@ impl SharedState {
             applied_at_ms: clock.now(),
             previous_run: PreviousRun::default(),
             earlier_isolation: Isolation::default(),
+            expired_tokens: ExpiredTokens::default(),
+            has_unsaved_expiry: false,
         };
 
         Self {
@@ -149,10 +155,16 @@ impl SharedState {
     }
 
     /// Records what the storage says about the time before the restart.
-    pub(crate) fn resume(&self, previous_run: PreviousRun, isolation: Isolation) {
+    pub(crate) fn resume(
+        &self,
+        previous_run: PreviousRun,
+        isolation: Isolation,
+        expired_tokens: ExpiredTokens,
+    ) {
         let mut current = self.write();
         current.previous_run = previous_run;
         current.earlier_isolation = isolation;
+        current.expired_tokens = expired_tokens;
     }
 
     /// Records a committed entry, which is needed only for the first of each term.
@@ -353,15 +365,66 @@ impl SharedState {
         LogTime(current.position.time.0.saturating_add(elapsed_ms))
     }
 
-    /// Returns for how long this member has had no entry, if session tokens depend on that time and
-    /// a leader would have sent one by now.
-    pub(crate) fn isolation(&self) -> Option<Isolation> {
+    /// Returns the remaining lifetime of a session token in milliseconds, or `None` once it has
+    /// expired. This member then keeps it expired.
+    pub(crate) fn check_expiry(&self, token: DatedToken) -> Option<u64> {
         let current = self.read();
+        if current.expired_tokens.contains(token) {
+            return None;
+        }
+
+        let applied_time = current.position.time.0;
+        let now = applied_time.saturating_add(self.elapsed_ms(&current));
+        if now < token.expires {
+            return Some(token.expires - now);
+        }
+        drop(current);
+
+        // A power cut can revert the last entry, so only an earlier expiry needs no record.
+        let settled = applied_time.saturating_sub(EXTRAPOLATION_MS_MAX);
+        if token.expires > settled {
+            let mut current = self.write();
+            current.expired_tokens.record_refusal(token, settled);
+            current.has_unsaved_expiry = true;
+        }
+        None
+    }
+
+    /// Whether a leader would have sent another entry by now.
+    pub(crate) fn is_isolated(&self) -> bool {
+        self.elapsed_ms(&self.read()) > EXTRAPOLATION_MS_MAX
+    }
+
+    /// Whether a restart would revive a session token.
+    pub(crate) fn has_unsaved_expiry(&self) -> bool {
+        self.read().has_unsaved_expiry
+    }
+
+    /// Returns what a restart needs to keep session tokens expired, if the cluster has any.
+    pub(crate) fn take_isolation(&self) -> Option<(Isolation, ExpiredTokens)> {
+        let mut current = self.write();
+        self.record_isolation(&mut current);
+        current.has_unsaved_expiry = false;
         current.state.keys.policy()?;
 
         let elapsed_ms = self.elapsed_ms(&current);
-        (elapsed_ms > EXTRAPOLATION_MS_MAX)
-            .then_some(Isolation { index: current.position.index.0, elapsed_ms })
+        let isolation = Isolation { index: current.position.index.0, elapsed_ms };
+        Some((isolation, current.expired_tokens.clone()))
+    }
+
+    /// Keeps the tokens expired that have expired during the current isolation, if there is one.
+    fn record_isolation(&self, current: &mut AppliedState) {
+        // Without sessions, an idle cluster has no entries, and the clock need not be read.
+        if current.state.keys.policy().is_none() {
+            return;
+        }
+
+        let start = current.position.time.0;
+        let elapsed_ms = self.elapsed_ms(current);
+        if elapsed_ms > EXTRAPOLATION_MS_MAX {
+            current.expired_tokens.record_isolation(start, start.saturating_add(elapsed_ms));
+            current.has_unsaved_expiry = true;
+        }
     }
 
     /// Records the log time at which the next item in the application's state expires.
@@ -463,6 +526,7 @@ impl SharedState {
 
     fn update_position(&self, current: &mut AppliedState, position: LogPosition) {
         if current.position != position {
+            self.record_isolation(current);
             current.position = position;
             current.applied_at_ms = self.clock.now();
         }
