@@ -115,10 +115,9 @@ where
 
         Box::pin(async move {
             let cookie = &sealer.shared().cookie;
-            let cookies = request.headers().get_all(COOKIE).iter();
-            let header_values = cookies.filter_map(|header| header.to_str().ok());
+            let mut headers = request.headers().get_all(COOKIE).iter();
             let token =
-                header_values.filter_map(|text| cookie.find(text)).next().map(str::to_owned);
+                headers.find_map(|header| cookie.find(header.as_bytes())).map(str::to_owned);
             let opened = match token {
                 Some(token) => opener.open::<T>(&token).await.ok(),
                 None => None,

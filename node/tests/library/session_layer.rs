@@ -117,3 +117,14 @@ async fn cookie_is_resent_only_when_changed() {
     assert_eq!(app.state(&resealed).await, Some(1));
     assert_eq!(app.cookie("/look", &resealed).await, None);
 }
+
+#[tokio::test(start_paused = true)]
+async fn foreign_cookie_does_not_hide_the_session() {
+    let app = open().await;
+    let cookie = app.cookie("/login", "").await.unwrap();
+    let changed = app.cookie("/change", &format!("city=Zürich; {cookie}")).await.unwrap();
+
+    // Only a session that was opened passes its subject on.
+    app.node.revoke_sessions(b"ada").await.unwrap();
+    assert_eq!(app.state(&changed).await, None);
+}

@@ -42,11 +42,11 @@ impl Cookie {
     }
 
     /// Extracts the token from a request's `Cookie` header. If the cookie occurs twice, the first
-    /// occurrence is used.
-    pub fn find<'a>(&self, header: &'a str) -> Option<&'a str> {
-        header.split(';').find_map(|pair| {
-            let (name, value) = pair.split_once('=')?;
-            (name.trim() == self.name).then(|| value.trim())
+    /// occurrence is used. Other applications' cookies may have any bytes (RFC 6265, section 5.4).
+    pub fn find<'a>(&self, header: &'a [u8]) -> Option<&'a str> {
+        header.split(|byte| *byte == b';').find_map(|pair| {
+            let (name, value) = str::from_utf8(pair).ok()?.split_once('=')?;
+            (name.trim_ascii() == self.name).then(|| value.trim_ascii())
         })
     }
 }
@@ -73,9 +73,10 @@ mod tests {
     #[test]
     fn cookie_lookup_matches_exact_name() {
         let cookie = Cookie::new(&SessionOptions::new("app"));
-        assert_eq!(cookie.find("a=1; __Host-app=x=y;__Host-app=z"), Some("x=y"));
+        assert_eq!(cookie.find(b"a=1; __Host-app=x=y;__Host-app=z"), Some("x=y"));
+        assert_eq!(cookie.find(b"a=caf\xe9; __Host-app=x; b=caf\xc3\xa9"), Some("x"));
         for other in ["", "app=1", "__Host-app", "x__Host-app=1", "__host-app=1"] {
-            assert_eq!(cookie.find(other), None, "{other}");
+            assert_eq!(cookie.find(other.as_bytes()), None, "{other}");
         }
     }
 }

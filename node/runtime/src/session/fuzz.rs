@@ -38,8 +38,8 @@ pub fn fuzz_sessions(data: &[u8]) -> bool {
 /// that sets it.
 fn fuzz_cookie(header: &str) {
     let cookie = Cookie::new(&SessionOptions::new("a"));
-    if let Some(token) = cookie.find(header) {
-        assert_eq!(cookie.find(&cookie.set(token, 1)), Some(token));
+    if let Some(token) = cookie.find(header.as_bytes()) {
+        assert_eq!(cookie.find(cookie.set(token, 1).as_bytes()), Some(token));
     }
 }
 
