@@ -4,8 +4,9 @@
 use crate::audit::Event;
 use crate::pages::{self, Page};
 use crate::{Command, Policies};
-use axum::extract::{Form, Path, State};
+use axum::extract::{Form, Path, Request, State};
 use axum::http::StatusCode;
+use axum::middleware;
 use axum::response::Redirect;
 use axum::routing::{get, post};
 use holm::session::{Session, SessionLayer, SessionOptions, TicketError};
@@ -76,7 +77,29 @@ pub async fn routes(node: Node<Policies>, phone: Phone) -> StateResult<axum::Rou
         .route("/enter", get(enter))
         .route("/logout", post(log_out_everywhere))
         .layer(SessionLayer::<_, Visitor>::new(sessions))
+        .layer(middleware::map_request(refuse_other_sites))
         .with_state(Arc::new(Connector { node, phone })))
+}
+
+/// Refuses a form that another site has submitted. `SameSite=Lax` keeps the cookie out of such a
+/// request, but lets its response replace the cookie, and so the user.
+async fn refuse_other_sites(request: Request) -> Result<Request, Failure> {
+    let header = |name| request.headers().get(name).map(|value| value.as_bytes());
+    let is_foreign = match (header("sec-fetch-site"), header("origin")) {
+        (Some(site), _) => site != b"same-origin" && site != b"none",
+        // Browsers send `Sec-Fetch-Site` only over HTTPS and to loopback hosts.
+        (None, Some(origin)) => {
+            let host = origin.strip_prefix(b"https://").or(origin.strip_prefix(b"http://"));
+            host.is_none() || host != header("host")
+        }
+        // A browser names the origin of every form that it posts.
+        (None, None) => false,
+    };
+
+    if is_foreign && !request.method().is_safe() {
+        return Err(forbidden("This form comes from another site"));
+    }
+    Ok(request)
 }
 
 /// Needs no quorum: the cookie and the list of applications are read locally.

@@ -62,3 +62,28 @@ async fn login_needs_approval_survives_failover_and_can_be_revoked() {
     browser.expect(&members[2], "POST /logout", "").await;
     browser.expect(&members[2], "GET /", "Log in at member 3").await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn login_from_another_site_is_refused() {
+    let cluster = Cluster::start(1, Policies::default).await;
+    let allow = Command::Allow { user: "ada".into(), app: "wiki".into(), by: None };
+    cluster.node(1).propose(allow).await.unwrap();
+    let member = web::routes(cluster.node(1), Box::new(|_, _| ())).await.unwrap();
+
+    for (name, value, is_accepted) in [
+        ("sec-fetch-site", "same-origin", true),
+        ("sec-fetch-site", "same-site", false),
+        ("sec-fetch-site", "cross-site", false),
+        ("origin", "https://gate.example", true),
+        ("origin", "https://gate.example.org", false),
+        ("origin", "null", false),
+    ] {
+        let request = Request::post("/login").header("host", "gate.example").header(name, value);
+        let request = request.header(CONTENT_TYPE, "application/x-www-form-urlencoded");
+        let request = request.body(Body::from("user=ada")).unwrap();
+
+        let response = member.clone().oneshot(request).await.unwrap();
+        assert_eq!(response.status().is_success(), is_accepted, "{name}: {value}");
+        assert_eq!(response.headers().contains_key(SET_COOKIE), is_accepted, "{name}: {value}");
+    }
+}
