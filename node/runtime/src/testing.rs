@@ -375,7 +375,7 @@ impl<S: StateMachine> Cluster<S> {
                 status.leader.is_some() && status.applied == status.last
             })
             .await;
-            wait_until(async || node.is_witness() || node.placement().index().0 > 0).await;
+            wait_for(|| async { node.is_witness() || node.placement().index().0 > 0 }).await;
         }
     }
 
@@ -395,6 +395,21 @@ impl<S: StateMachine> std::ops::Index<u64> for Cluster<S> {
 /// Polls `condition` until it holds, for at most [`TIMEOUT`].
 #[track_caller]
 pub fn wait_until(mut condition: impl AsyncFnMut() -> bool) -> impl Future<Output = ()> {
+    let caller = Location::caller();
+    let poll = async move {
+        while !condition().await {
+            sleep(POLL_INTERVAL).await;
+        }
+    };
+    async move { assert!(timeout(TIMEOUT, poll).await.is_ok(), "the wait at {caller} timed out") }
+}
+
+/// Like [`wait_until`], for the futures that applications may spawn. The compiler can't prove that
+/// the future of an async closure is `Send`.
+#[track_caller]
+fn wait_for<F: Future<Output = bool> + Send>(
+    mut condition: impl FnMut() -> F + Send,
+) -> impl Future<Output = ()> + Send {
     let caller = Location::caller();
     let poll = async move {
         while !condition().await {

@@ -3,7 +3,7 @@
 use super::Medium;
 use super::comparison::Comparison;
 use super::host::{Host, default_seed};
-use super::{Cluster as InnerCluster, TIMEOUT, key_ring, wait_until};
+use super::{Cluster as InnerCluster, TIMEOUT, key_ring, wait_for};
 use crate::cluster::members::{Change, MemberRole, NewMember, Promotion, StorageKind};
 use crate::config::Config;
 use crate::config::activity::{Activity, IDLE_PAUSE_MAX, RECOVERY_TIME_MIN};
@@ -312,7 +312,7 @@ impl<S: StateMachine> Cluster<S> {
         let added = leader.change_members(change, None).await;
         added.unwrap_or_else(|error| panic!("member {id} was not added: {error}"));
 
-        wait_until(async || {
+        wait_for(|| async {
             self.wake();
             assert_eq!(node.status_now().stopped, None, "member {id} has stopped");
             let members = node.members().await.map(|members| members.members).unwrap_or_default();
@@ -432,8 +432,8 @@ impl<S: StateMachine> ClusterBuilder<S> {
 
         // A member that is cut off before it has the initial state version serves no local reads.
         for node in cluster.inner.nodes() {
-            wait_until(async || !node.handle.system.awaits_initial_version.load(Ordering::Relaxed))
-                .await;
+            let awaits_version = &node.handle.system.awaits_initial_version;
+            wait_for(|| async { !awaits_version.load(Ordering::Relaxed) }).await;
         }
         cluster
     }

@@ -265,3 +265,19 @@ async fn incomplete_restore_panics() {
 async fn field_above_state_version_panics() {
     set_limits(0, 1).await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn every_call_can_be_spawned() {
+    let test = tokio::spawn(async {
+        Cluster::builder(1).start(|_, _| Counter::default()).await;
+        let mut cluster = Cluster::start(1, Counter::default).await;
+        cluster.add_member().await;
+        cluster.add_member_as(|_| Counter::default()).await;
+        cluster.restart(1).await;
+        cluster.restart_as(2, |_| Counter::default()).await;
+        cluster.restart_all().await;
+        cluster.advance(SECOND).await;
+        cluster.node(cluster.leader().await).members().await.unwrap().members.len()
+    });
+    assert_eq!(test.await.unwrap(), 3);
+}
