@@ -72,8 +72,10 @@ pub struct Admin {
 }
 
 /// Returns the node's metrics in the Prometheus text format, for a program that has its own
-/// `/metrics` route. They are the metrics that [`Admin`] serves, without its HTTP requests and
-/// without the [diagnosis](Node::diagnose).
+/// `/metrics` route. They are the metrics that [`Admin`] serves, without its HTTP requests.
+///
+/// The call asks no other member, so the [diagnosis](Node::diagnose) has only this member's own
+/// problems, and those that its connections show. Scrape every member.
 #[must_use]
 pub fn metrics<S: StateMachine>(node: &Node<S>) -> String {
     http::node_metrics(node.handle())

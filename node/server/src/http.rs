@@ -88,7 +88,8 @@ pub(crate) fn admin_router(gate: Arc<Gate>, node: &Handle) -> Router {
 
 /// Renders the metrics of a node that serves no HTTP requests.
 pub(crate) fn node_metrics(node: &Handle) -> String {
-    Context::without_store(Arc::default(), node.clone()).render_metrics(&[], None)
+    let diagnosis = node.diagnose_locally();
+    Context::without_store(Arc::default(), node.clone()).render_metrics(&[], Some(&diagnosis))
 }
 
 /// The state shared by all handlers, cloned for each request. It has no type parameter, so that

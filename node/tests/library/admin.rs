@@ -43,3 +43,21 @@ async fn service_finishes_after_the_removal_of_its_member() {
     assert!(matches!(error.downcast_ref(), Some(Stop::Removed(_))), "{error}");
     assert!(has_finished);
 }
+
+#[tokio::test(start_paused = true)]
+async fn own_metrics_route_has_the_problems() {
+    let cluster = Cluster::start(3, Store::default).await;
+    let node = cluster.node(1);
+    let problems = async || {
+        cluster.advance(Duration::from_secs(30)).await;
+        let text = holm::admin::metrics(&node);
+        let samples = text.lines().filter_map(|line| line.strip_prefix("holm_problems{code=\""));
+        samples.map(|sample| sample.split('"').next().unwrap().to_owned()).collect::<Vec<_>>()
+    };
+
+    assert_eq!(problems().await, [""; 0]);
+    cluster.kill(3);
+    assert_eq!(problems().await, ["unreachable"]);
+    cluster.kill(2);
+    assert_eq!(problems().await, ["no_quorum", "unreachable", "unreachable"]);
+}

@@ -51,10 +51,8 @@ impl Survey {
 
         let verdict = if cluster.is_none_or(|cluster| cluster.find_outage().is_some()) {
             Verdict::Unavailable
-        } else if problems.iter().any(|problem| problem.severity != Severity::Warning) {
-            Verdict::Degraded
         } else {
-            Verdict::Healthy
+            Verdict::of_available(&problems)
         };
         Diagnosis { verdict, problems }
     }
@@ -174,6 +172,10 @@ impl<'a> Cluster<'a> {
 
     /// Returns whether a member has responded, or could not be asked but has a route to the leader.
     pub fn is_up(&self, id: u64) -> bool {
+        if self.survey.is_local {
+            return self.statuses.contains_key(&id) || has_route(self.latest, id);
+        }
+
         // The collector is the member that has requested the statuses of all peers it can reach.
         let collector = self.survey.cluster.collector.and_then(|id| self.statuses.get(&id));
         let was_asked = collector.is_some_and(|collector| has_route(collector, id));

@@ -89,6 +89,9 @@ pub struct MemberReport {
     pub(crate) situation: Option<Situation>,
     #[serde(skip)]
     pub(crate) placement: Placement,
+    /// Each member's role in the newest configuration.
+    #[serde(skip)]
+    pub(crate) roles: BTreeMap<u64, MemberRole>,
     /// The input of `deliveries`, each with the start of its wait.
     #[serde(skip)]
     pub(crate) active_deliveries: BTreeMap<u64, (DeliveryReport, Instant)>,

@@ -254,6 +254,10 @@ impl Reporter {
         if self.configuration != *configuration {
             self.monitor.on_new_configuration(cx);
             cx.report.write().incarnations = incarnations(cx);
+            let roles =
+                configuration.members().map(|(member, role)| (member.id.node.0, (*role).into()));
+            cx.report.write().roles = roles.collect();
+
             let infos = configuration.members().map(|(member, _)| MemberInfo::decode(&member.info));
             self.configuration = configuration.clone();
             self.member_infos = infos.map(Result::unwrap_or_default).collect();

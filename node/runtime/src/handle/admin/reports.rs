@@ -2,10 +2,11 @@
 
 use super::maintenance::join_all;
 use crate::StateMachine;
+use crate::cluster::members::MemberRole;
 use crate::compat::releases::decode_report;
 use crate::driver::DriverRequest;
 use crate::handle::{Handle, Node, RpcError};
-use crate::health::diagnosis::Diagnosis;
+use crate::health::diagnosis::{Diagnosis, Survey, Verdict};
 use crate::health::report::{ClusterReport, MemberReport, MemberResponse};
 use crate::health::status::Status;
 use crate::messages::control::{Call, CallError};
@@ -148,6 +149,26 @@ impl Handle {
     /// Diagnoses `report` at the time of this member's wall clock.
     pub fn diagnose(&self, report: &ClusterReport) -> Diagnosis {
         report.diagnose(UNIX_EPOCH + self.clock.wall_time())
+    }
+
+    /// Diagnoses what this member knows without asking: its own problems, and its lack of routes, a
+    /// quorum or a leader.
+    pub fn diagnose_locally(&self) -> Diagnosis {
+        let report = self.report();
+        let roles = report.roles.clone();
+
+        // A learner needs no route to the other learners.
+        let is_served_learner =
+            roles.get(&self.id()) == Some(&MemberRole::Learner) && report.status.leader.is_some();
+
+        let cluster = ClusterReport { roles, ..ClusterReport::from(report) };
+        let survey = Survey { cluster, is_local: true, ..Survey::default() };
+        let mut diagnosis = survey.diagnose(UNIX_EPOCH + self.clock.wall_time());
+        if is_served_learner {
+            diagnosis.problems.retain(|problem| problem.node == Some(self.id()));
+            diagnosis.verdict = Verdict::of_available(&diagnosis.problems);
+        }
+        diagnosis
     }
 
     /// Returns the round-trip time to the farthest connected peer.

@@ -96,7 +96,7 @@ impl Cluster<'_> {
     /// Reports a member that did not respond.
     pub(super) fn find_absence(&self, member: &MemberStatus) -> Option<Problem> {
         let id = member.node;
-        if self.statuses.contains_key(&id) {
+        if self.statuses.contains_key(&id) || (self.survey.is_local && self.is_up(id)) {
             return None;
         }
         if self.is_up(id) {

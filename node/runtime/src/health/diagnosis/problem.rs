@@ -26,6 +26,14 @@ pub enum Verdict {
     Unavailable,
 }
 
+impl Verdict {
+    /// Returns the verdict on a cluster that commits entries.
+    pub(crate) fn of_available(problems: &[Problem]) -> Self {
+        let is_healthy = problems.iter().all(|problem| problem.severity == Severity::Warning);
+        if is_healthy { Self::Healthy } else { Self::Degraded }
+    }
+}
+
 /// Something that needs an operator's attention.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[non_exhaustive]

@@ -15,6 +15,8 @@ pub struct Survey {
     pub endpoints: Vec<(String, Result<MemberReport, String>)>,
     /// The client's certificates. No member has the CA that its clients trust.
     pub client_certificates: Vec<CertificateStatus>,
+    /// Whether the collector has asked no peer, so that only its routes show who is up.
+    pub is_local: bool,
 }
 
 impl Survey {
