@@ -288,16 +288,9 @@ fn start_applier(
     let clock = Arc::clone(&env.clock);
     let metrics = Arc::clone(metrics);
     let state_kind = if stored.is_some() { StateKind::Database } else { StateKind::Memory };
-    let (report_sender, reports) = mpsc::unbounded_channel();
-    let mut applier = ApplierHandle::start(
-        replica,
-        state_kind,
-        applied,
-        read_floor,
-        clock,
-        metrics,
-        report_sender,
-    );
+    let node = storage.wal.identity().member.node.0;
+    let (mut applier, reports) =
+        ApplierHandle::start(node, replica, state_kind, applied, read_floor, clock, metrics);
     if hold.is_some() {
         applier.set_hold(hold);
     }

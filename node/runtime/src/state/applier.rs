@@ -28,6 +28,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
+use tracing::Span;
 
 /// A work item that takes at least this many milliseconds counts as slow.
 const SLOW_MS: u64 = 2;
@@ -125,6 +126,8 @@ pub(crate) struct ApplierShared {
 
 /// The applier's connections to the driver.
 pub(crate) struct Channels {
+    /// The member's id.
+    pub(crate) node: u64,
     pub(crate) work: mpsc::UnboundedReceiver<Work>,
     pub(crate) reports: mpsc::UnboundedSender<Report>,
     pub(crate) shared: ApplierShared,
@@ -213,6 +216,7 @@ impl<S: StateMachine> AnyReplica for Replica<S> {
             needs_snapshot: false,
             unfinished: None,
             relay: None,
+            span: Span::none(),
             channels,
         };
         tokio::task::spawn(applier.run())
@@ -233,6 +237,8 @@ struct Applier<S: StateMachine> {
     unfinished: Option<Work>,
     /// While the applier runs on a blocking thread, its task wakes the callers.
     relay: Option<mpsc::UnboundedSender<Response>>,
+    /// Gives the member's id to the application's log lines.
+    span: Span,
     channels: Channels,
 }
 
@@ -247,6 +253,10 @@ impl<S: StateMachine> Applier<S> {
     /// Processes work until the driver closes the channel. Each work item runs inline on the async
     /// runtime, or on a blocking thread if the item may be slow.
     async fn run(mut self) {
+        // Only this task creates the span, so that it keeps none of the caller of `open` alive. A
+        // span of a lower level would be missing from the warnings of a filtered log.
+        self.span = tracing::error_span!("member", node = self.channels.node);
+
         let (relay, mut responses) = mpsc::unbounded_channel();
         let mut pace = Pace::Quick;
         let mut next = self.channels.work.recv().await;
@@ -336,7 +346,9 @@ impl<S: StateMachine> Applier<S> {
         }
 
         let start_time = self.channels.clock.now();
-        let result = self.dispatch(work);
+        let span = std::mem::replace(&mut self.span, Span::none());
+        let result = span.in_scope(|| self.dispatch(work));
+        self.span = span;
 
         // A transaction is still open only after an error, or if the member is stopping.
         self.replica.rollback();

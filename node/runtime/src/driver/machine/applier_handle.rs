@@ -107,21 +107,22 @@ impl ApplierHandle {
     /// already includes all entries up to `applied`. `read_floor` is the highest index that may
     /// have been applied before the last restart; local reads wait for that index.
     pub(crate) fn start(
+        node: u64,
         replica: Box<dyn AnyReplica>,
         state_kind: StateKind,
         applied: Index,
         read_floor: Index,
         clock: Arc<dyn Clock>,
         metrics: Arc<MetricsRecorder>,
-        reports: mpsc::UnboundedSender<Report>,
-    ) -> Self {
+    ) -> (Self, mpsc::UnboundedReceiver<Report>) {
         let (work, work_receiver) = mpsc::unbounded_channel();
+        let (reports, report_receiver) = mpsc::unbounded_channel();
         let shared = ApplierShared::default();
         let channels =
-            Channels { work: work_receiver, reports, shared: shared.clone(), clock, metrics };
+            Channels { node, work: work_receiver, reports, shared: shared.clone(), clock, metrics };
         let task = replica.start(applied, channels);
 
-        Self {
+        let handle = Self {
             state_kind,
             hold: None,
             uncertain_replay_end: None,
@@ -138,7 +139,8 @@ impl ApplierHandle {
             work,
             shared,
             task,
-        }
+        };
+        (handle, report_receiver)
     }
 
     pub(crate) const fn state_kind(&self) -> StateKind {

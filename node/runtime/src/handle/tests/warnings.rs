@@ -62,3 +62,13 @@ async fn active_witness_warns_once_until_voter_returns() {
     sleep(2 * PERIOD).await;
     assert_eq!(lines(), [1, 1]);
 }
+
+#[tokio::test(start_paused = true)]
+async fn log_line_of_the_state_machine_names_its_member() {
+    let count = capture();
+    let cluster = Cluster::<Store>::start(2).await;
+
+    // The store runs on this thread, and a read runs in the same span as `apply`.
+    cluster[2].read(|_| tracing::warn!("odd")).await.unwrap();
+    assert_eq!(count("WARN member{node=2}: holm_runtime::handle::tests::warnings: odd"), 1);
+}
