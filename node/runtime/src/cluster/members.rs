@@ -16,8 +16,8 @@ use std::time::Duration;
 /// The members of the newest configuration in a member's log.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Members {
-    /// The log index of the configuration, for use in [`ChangeOptions::expect`]. 0 if no cluster
-    /// has been formed.
+    /// The log index of the configuration, or 0 if no cluster has been formed. Pass it to
+    /// `change_members` or [`ChangeOptions::expect`] as `Some(Index(members.index))`.
     pub index: u64,
     /// The id of the leader, if the reporting member knows it.
     pub leader: Option<u64>,

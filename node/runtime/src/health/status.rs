@@ -186,6 +186,8 @@ pub struct MemberStatus {
     pub trails: Option<u64>,
     /// The route from the reporting node to the member: `self`, `direct` (the node dialed),
     /// `inbound` (the member dialed), `via N` (relayed through member N), or `not connected`.
+    /// To find a dead member without comparing text, look for the code `Unreachable` in
+    /// [`Node::diagnose`](crate::Node::diagnose).
     pub reached: String,
     /// The expected share of the keys that the member owns, in parts per million.
     pub owns_ppm: u32,
