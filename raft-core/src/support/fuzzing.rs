@@ -8,6 +8,7 @@
 mod cluster;
 mod forge;
 mod forged;
+mod member;
 #[cfg(test)]
 mod mutations;
 mod network;

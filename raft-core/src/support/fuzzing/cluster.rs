@@ -2,12 +2,11 @@
 //! messages, disks lose unacknowledged writes, and the safety properties are checked after every
 //! input.
 
+use super::member::{self, TICK_MILLIS};
 use super::network::{Duplicate, Packet};
-use crate::mutation::bug;
 use crate::testing::node::{Control, Node};
 use crate::{
-    Boot, Config, Configuration, Entry, EntryId, EntryKind, Incarnation, Index, Input, Member,
-    MemberId, NodeId, RequestNumber, Switch, Term,
+    Configuration, Entry, EntryId, EntryKind, Index, Input, MemberId, RequestNumber, Term,
 };
 use bytes::Bytes;
 use std::collections::{BTreeMap, VecDeque};
@@ -44,8 +43,6 @@ pub(crate) struct Cluster {
     pub(super) refused_writes: u64,
 }
 
-/// The time by which the shared clock advances when one member ticks.
-pub(super) const TICK_MILLIS: u64 = 3;
 const MESSAGES_MAX: usize = 200;
 
 impl Cluster {
@@ -56,12 +53,9 @@ impl Cluster {
     /// Creates `count` members. The first `formed` members bootstrap a cluster, and the others wait
     /// to be added.
     #[must_use]
-    pub(crate) fn new(count: u64, formed: u64, seed: u64) -> Self {
-        let id = |node| MemberId::new(NodeId(node), Self::first_incarnation(NodeId(node)));
-        let members = (1..=formed).map(|node| Member { id: id(node), info: Bytes::new() });
-        let configuration = Configuration::new(members);
-
-        let nodes = Node::connected(&(1..=count).map(id).collect::<Vec<_>>(), seed);
+    pub(crate) fn new(count: u64, formed: usize, seed: u64) -> Self {
+        let nodes = member::start_connected(count, seed);
+        let configuration = member::configuration_of(&nodes[..formed]);
         let mut cluster = Self {
             last_seen_terms: nodes.iter().map(|_| Term(0)).collect(),
             nodes,
@@ -81,17 +75,12 @@ impl Cluster {
             refused_writes: 0,
         };
 
-        for position in 0..usize::try_from(formed).expect("a few") {
+        for position in 0..formed {
             // Bootstrap the member, and complete the resulting write.
             cluster.handle(position, Input::Form(configuration.clone()));
             cluster.acknowledge(position);
         }
         cluster
-    }
-
-    /// Returns the incarnation that a member has until its disk is wiped.
-    pub(super) fn first_incarnation(node: NodeId) -> Incarnation {
-        Incarnation(node.0 * 1000)
     }
 
     /// Returns the statistics of the run so far.
@@ -375,68 +364,6 @@ impl Cluster {
                 assert_eq!(leader_entry, Some(entry), "leader completeness (figure 3)");
             }
         }
-    }
-}
-
-impl Node {
-    /// Starts members that are connected to each other.
-    pub(super) fn connected(ids: &[MemberId], seed: u64) -> Vec<Self> {
-        let start = |me: &MemberId| {
-            let mut node = Self::seeded(*me, seed);
-            for peer in ids.iter().filter(|peer| *peer != me) {
-                node.raft.step(Input::Connected(*peer));
-            }
-            node
-        };
-        ids.iter().map(start).collect()
-    }
-
-    /// Starts a member whose settings are derived from the bits of `seed`.
-    fn seeded(me: MemberId, seed: u64) -> Self {
-        Self::new(me, move |me, boot: Boot| Config {
-            // Without pre-vote, and with one entry per append, leaderships are short and
-            // replication is often partial.
-            pre_vote: if seed & 1 == 0 { Switch::On } else { Switch::Off },
-            check_quorum: if seed & 3 == 3 { Switch::Off } else { Switch::On },
-            append_entries_max: if seed & 4 == 0 { 3 } else { 1 },
-            inflight_appends_max: 3,
-            snapshot_chunk_bytes: if seed & 8 == 0 { 4 } else { 64 },
-            snapshot_inflight_bytes_max: 8,
-            install_log_bytes_max: if seed & 16 == 0 { 200 } else { 1 << 30 },
-            tick_millis: TICK_MILLIS,
-            // All members share one clock, so leases can have their maximum length.
-            clock_drift_permille: 0,
-            ..Config::new(me, boot, seed ^ (boot.0 << 32) ^ (me.node.0 << 8))
-        })
-    }
-
-    /// Simulates a power cut and a restart. `surviving_seed` selects how many of the writes in
-    /// flight reach the disk.
-    pub(super) fn crash_and_restart(&mut self, surviving_seed: usize) {
-        self.crash(surviving_seed % (self.pending_writes.len() + 1));
-        let last_applied = self.durable.entry(self.applied).map(|entry| entry.id);
-
-        // On every second boot, the driver has a record of the commit index.
-        let mut stored = self.durable.stored();
-        if !self.boots.is_multiple_of(2) {
-            stored.committed.extend(last_applied);
-        }
-        self.restart_from(stored);
-    }
-
-    /// Erases the member's disk, and restarts the member as a new incarnation.
-    pub(super) fn wipe_and_restart(&mut self) {
-        self.wipe();
-        bug!(WipedDiskVotesAgain => self.me.incarnation.0 -= 1);
-        self.restart();
-    }
-
-    /// Saves a snapshot after the applied entry `last`, whose data is `padding` filler bytes and
-    /// the entry's index. Returns the input that lets the core compact its log.
-    pub(super) fn save_padded_snapshot(&mut self, last: &Entry, padding: usize) -> Input {
-        let mut data = std::vec![u8::try_from(padding).expect("a few bytes"); padding];
-        data.extend(last.id.index.0.to_le_bytes());
-        self.save_snapshot(last, data.into())
     }
 }
 

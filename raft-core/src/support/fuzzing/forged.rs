@@ -8,13 +8,12 @@
 //! must apply every entry once and in order, and must never issue an impossible write, even after a
 //! restart.
 
-use super::cluster::TICK_MILLIS;
 use super::forge::Forge;
+use super::member::{self, TICK_MILLIS};
 use crate::testing::node::{Control, Node};
 use crate::testing::peers;
 use crate::{
-    Configuration, Entry, Incarnation, Input, Leave, Member, MemberId, Message, Metadata, NodeId,
-    RequestNumber, Status, Step,
+    Entry, Input, Leave, MemberId, Message, Metadata, NodeId, RequestNumber, Status, Step,
 };
 use bytes::Bytes;
 use std::collections::BTreeMap;
@@ -74,11 +73,8 @@ const MESSAGES_MAX: usize = 64;
 impl Cluster {
     /// Creates and bootstraps the cluster. `seed` selects the settings of the cores.
     fn new(seed: u64) -> Self {
-        let id = |node| MemberId::new(NodeId(node), Incarnation(node * 1000));
-        let members = (1..=MEMBERS).map(|node| Member { id: id(node), info: Bytes::new() });
-        let configuration = Configuration::new(members);
-
-        let nodes = Node::connected(&(1..=MEMBERS).map(id).collect::<Vec<_>>(), seed);
+        let nodes = member::start_connected(MEMBERS, seed);
+        let configuration = member::configuration_of(&nodes);
         let mut cluster = Self {
             last_applied: nodes.iter().map(|_| None).collect(),
             nodes,

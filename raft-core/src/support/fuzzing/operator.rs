@@ -10,7 +10,6 @@ use super::cluster::Cluster;
 use crate::quorum::{self, Tally};
 use crate::testing::node::Node;
 use crate::{Configuration, EntryId, Input, Leave, Member, MemberId, MemberRole, NodeId, Step};
-use bytes::Bytes;
 use std::collections::BTreeMap;
 use std::vec::Vec;
 
@@ -142,17 +141,6 @@ impl Cluster {
             self.outcome.returned += u64::from(returned);
         }
         self.configuration = next;
-    }
-}
-
-impl Node {
-    pub(super) fn as_member(&self) -> Member {
-        Member { id: self.me, info: Bytes::new() }
-    }
-
-    /// Whether the member's disk has ever been wiped.
-    fn was_wiped(&self) -> bool {
-        self.me.incarnation != Cluster::first_incarnation(self.me.node)
     }
 }
 
