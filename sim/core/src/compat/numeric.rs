@@ -1,5 +1,5 @@
-//! Defines the released actions and settings, all of whose values are numbers, and parses the
-//! lines of the schedule versions that hold them.
+//! Defines the released actions, settings and plans, all of whose values are numbers, and parses
+//! the lines of the schedule versions that hold them.
 
 use crate::common::schedule::text::File;
 use crate::common::schedule::{MEMBER_KEYS, TextError};
@@ -235,6 +235,80 @@ macro_rules! numeric_settings {
     };
 }
 pub use numeric_settings as settings;
+
+/// Defines the methods that the released plans of the core and node simulators have in common. Each
+/// goes through `$current`, the simulator's current plan, whose files have the format `$format`.
+#[doc(hidden)]
+#[macro_export]
+macro_rules! numeric_plan_methods {
+    ($current:ty, $format:ident) => {
+        /// Generates the plan for `seed`, without the steps and settings that this type can't
+        /// express.
+        #[must_use]
+        pub fn generate(seed: u64, mode: $crate::Mode) -> Self {
+            Self::encode(&<$current>::generate(seed, mode))
+        }
+
+        /// Like [`generate`](Self::generate), but the plan has a witness for every seed.
+        #[must_use]
+        pub fn generate_with_witness(seed: u64, mode: $crate::Mode) -> Self {
+            Self::encode(&<$current>::generate_with_witness(seed, mode))
+        }
+
+        /// Parses and validates a schedule file.
+        ///
+        /// # Errors
+        /// If the text is invalid, or has a step or a setting that this type can't express. The
+        /// error names the first invalid line and its key, and suggests a fix.
+        pub fn parse(text: &str) -> Result<Self, $crate::TextError> {
+            let file = $format.read(text)?;
+            if file.version < $format.worded_version {
+                return Self::parse_old(&file);
+            }
+
+            let plan = <$current>::parse(text)?;
+            Self::encode_exactly(&plan).map_err(|problem| file.locate(problem))
+        }
+
+        /// Summarizes the plan in one line, by its numbers of members, faults and operations.
+        #[must_use]
+        pub fn summary(&self) -> String {
+            self.decode().summary()
+        }
+
+        /// Returns the member that is the witness whenever it is in the configuration.
+        #[must_use]
+        pub fn witness(&self) -> Option<u64> {
+            self.decode().witness()
+        }
+    };
+}
+pub use numeric_plan_methods as plan_methods;
+
+/// Defines the methods of `Schedule` that all released plans have in common. `$actions` is the
+/// field with the scheduled actions.
+#[doc(hidden)]
+#[macro_export]
+macro_rules! numeric_schedule_methods {
+    ($actions:ident) => {
+        fn happenings(&mut self) -> &mut Vec<(u64, Action)> {
+            &mut self.$actions
+        }
+
+        fn value(&mut self, key: &str) -> Option<&mut u64> {
+            self.settings.value(key)
+        }
+
+        fn lasting(action: &Action) -> Option<u64> {
+            action.duration()
+        }
+
+        fn shortened(action: &Action, duration: u64) -> Action {
+            action.shortened(duration)
+        }
+    };
+}
+pub use numeric_schedule_methods as schedule_methods;
 
 /// Parses the time of an `at` line and appends the action. Fails if the time precedes that of the
 /// previous action.

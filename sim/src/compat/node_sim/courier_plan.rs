@@ -17,7 +17,7 @@
 use crate::common::schedule::TextError;
 use crate::common::schedule::shrink::Schedule;
 use crate::common::schedule::text::File;
-use crate::compat::numeric::{actions, push_action, settings};
+use crate::compat::numeric::{actions, push_action, schedule_methods, settings};
 use crate::node_sim::courier_schedule as schedule;
 use crate::node_sim::courier_schedule::text::FORMAT;
 use holm_sim_core::compat::encodings::check_settings;
@@ -187,13 +187,7 @@ impl Schedule for Plan {
     type Happening = Action;
     const CALM: &'static [&'static str] = &["one_way", "legacy", "wrong_clocks"];
 
-    fn happenings(&mut self) -> &mut Vec<(u64, Action)> {
-        &mut self.actions
-    }
-
-    fn value(&mut self, key: &str) -> Option<&mut u64> {
-        self.settings.value(key)
-    }
+    schedule_methods!(actions);
 
     /// Returns the number of members of the larger cluster.
     fn members(&self) -> u64 {
@@ -206,14 +200,6 @@ impl Schedule for Plan {
         plan.settings.plant_members = plan.settings.plant_members.min(members);
         plan.actions.retain(|(_, action)| !action.involves_member_above(members));
         (members > 0).then_some(plan)
-    }
-
-    fn lasting(action: &Action) -> Option<u64> {
-        action.duration()
-    }
-
-    fn shortened(action: &Action, duration: u64) -> Action {
-        action.shortened(duration)
     }
 }
 

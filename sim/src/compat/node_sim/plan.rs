@@ -3,10 +3,10 @@
 //! from the plan's seed, so equal plans produce equal runs.
 
 use super::action::Action;
-use crate::common::schedule::Mode;
 use crate::common::schedule::shrink::Schedule;
-use crate::compat::numeric::settings;
+use crate::compat::numeric::{plan_methods, schedule_methods, settings};
 use crate::node_sim::schedule;
+use crate::node_sim::schedule::text::FORMAT;
 pub use crate::node_sim::schedule::{Directed, Quality};
 use holm_runtime::PublicKey;
 use holm_runtime::topology::Topology;
@@ -110,23 +110,7 @@ settings! {
 }
 
 impl Plan {
-    /// Generates the plan for `seed`, without the steps and settings that this type can't express.
-    #[must_use]
-    pub fn generate(seed: u64, mode: Mode) -> Self {
-        Self::encode(&schedule::Plan::generate(seed, mode))
-    }
-
-    /// Like [`generate`](Self::generate), but the plan has a witness for every seed.
-    #[must_use]
-    pub fn generate_with_witness(seed: u64, mode: Mode) -> Self {
-        Self::encode(&schedule::Plan::generate_with_witness(seed, mode))
-    }
-
-    /// Summarizes the plan by its numbers of members, faults and client operations.
-    #[must_use]
-    pub fn summary(&self) -> String {
-        self.decode().summary()
-    }
+    plan_methods!(schedule::Plan, FORMAT);
 
     /// Returns the numbers of the clients that have scheduled requests.
     #[must_use]
@@ -147,12 +131,6 @@ impl Plan {
     pub const fn founders(&self) -> u64 {
         let Settings { members, voters, .. } = self.settings;
         if voters == 0 || voters > members { members } else { voters }
-    }
-
-    /// Returns the member that is the witness whenever it is in the configuration.
-    #[must_use]
-    pub fn witness(&self) -> Option<u64> {
-        self.decode().witness()
     }
 
     /// Returns whether a member keeps its log in memory, which the last `in_memory` founders do.
@@ -181,13 +159,7 @@ impl Schedule for Plan {
     const CALM: &'static [&'static str] =
         &["relays_lose", "relays_repeat", "relays_hold", "relays_alter", "sealed", "in_memory"];
 
-    fn happenings(&mut self) -> &mut Vec<(u64, Action)> {
-        &mut self.happenings
-    }
-
-    fn value(&mut self, key: &str) -> Option<&mut u64> {
-        self.settings.value(key)
-    }
+    schedule_methods!(happenings);
 
     fn members(&self) -> u64 {
         self.settings.members
@@ -206,13 +178,5 @@ impl Schedule for Plan {
         plan.qualities.retain(|link| link.from <= members && link.to <= members);
         plan.happenings.retain(|(_, action)| !action.involves_member_above(members));
         plan.decode().validate().is_ok().then_some(plan)
-    }
-
-    fn lasting(action: &Action) -> Option<u64> {
-        action.duration()
-    }
-
-    fn shortened(action: &Action, duration: u64) -> Action {
-        action.shortened(duration)
     }
 }

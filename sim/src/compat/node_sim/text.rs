@@ -16,7 +16,6 @@ use crate::common::schedule::TextError;
 use crate::common::schedule::text::File;
 use crate::compat::encodings::node_sim::encode_state_fault;
 use crate::compat::numeric::{check_members, parse_values, push_action};
-use crate::node_sim::schedule;
 use crate::node_sim::schedule::StateFault;
 use crate::node_sim::schedule::call::{Call, KINDS};
 use crate::node_sim::schedule::text::FORMAT;
@@ -65,21 +64,6 @@ impl Plan {
             out += &format!("at {time} {}\n", format_step(action));
         }
         out
-    }
-
-    /// Parses and validates a schedule file.
-    ///
-    /// # Errors
-    /// The error names the first invalid line, the key and the fix.
-    /// A step or a setting that this type can't express is an error too.
-    pub fn parse(text: &str) -> Result<Self, TextError> {
-        let file = FORMAT.read(text)?;
-        if file.version < FORMAT.worded_version {
-            return Self::parse_old(&file);
-        }
-
-        let plan = schedule::Plan::parse(text)?;
-        Self::encode_exactly(&plan).map_err(|problem| file.locate(problem))
     }
 
     /// Parses and validates a file whose values are all numbers.

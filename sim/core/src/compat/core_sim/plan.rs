@@ -4,8 +4,9 @@
 use super::action::Action;
 use crate::common::schedule::Mode;
 use crate::common::schedule::shrink::Schedule;
-use crate::compat::numeric::settings;
+use crate::compat::numeric::{plan_methods, schedule_methods, settings};
 pub use crate::core_sim::schedule::Link;
+use crate::core_sim::schedule::text::FORMAT;
 use crate::core_sim::{FixedTopology, schedule};
 
 /// A complete description of one run of the core simulator: its settings, topology and scheduled
@@ -100,35 +101,12 @@ settings! {
 }
 
 impl Plan {
-    /// Generates the plan for `seed`, without the steps and settings that this type can't express.
-    #[must_use]
-    pub fn generate(seed: u64, mode: Mode) -> Self {
-        Self::encode(&schedule::Plan::generate(seed, mode))
-    }
-
-    /// Like [`generate`](Self::generate), but the plan has a witness for every seed.
-    #[must_use]
-    pub fn generate_with_witness(seed: u64, mode: Mode) -> Self {
-        Self::encode(&schedule::Plan::generate_with_witness(seed, mode))
-    }
+    plan_methods!(schedule::Plan, FORMAT);
 
     /// Generates the plan for `seed` on a fixed topology.
     #[must_use]
     pub fn generate_on(seed: u64, mode: Mode, fixed: &FixedTopology) -> Self {
         Self::encode(&schedule::Plan::generate_on(seed, mode, fixed))
-    }
-
-    /// Returns a one-line summary: the numbers of members, faults, operator actions and client
-    /// operations.
-    #[must_use]
-    pub fn summary(&self) -> String {
-        self.decode().summary()
-    }
-
-    /// Returns the member that is the witness whenever it is in the configuration.
-    #[must_use]
-    pub fn witness(&self) -> Option<u64> {
-        self.decode().witness()
     }
 
     /// Returns a copy of the plan with only the first `members` members. Links and actions that
@@ -149,13 +127,7 @@ impl Schedule for Plan {
     type Happening = Action;
     const CALM: &'static [&'static str] = &["loss", "repeats", "reorders", "latency", "keep_down"];
 
-    fn happenings(&mut self) -> &mut Vec<(u64, Action)> {
-        &mut self.happenings
-    }
-
-    fn value(&mut self, key: &str) -> Option<&mut u64> {
-        self.settings.value(key)
-    }
+    schedule_methods!(happenings);
 
     fn members(&self) -> u64 {
         self.settings.members
@@ -163,13 +135,5 @@ impl Schedule for Plan {
 
     fn without_members_above(&self, members: u64) -> Option<Self> {
         Some(self.with_members(members))
-    }
-
-    fn lasting(action: &Action) -> Option<u64> {
-        action.duration()
-    }
-
-    fn shortened(action: &Action, duration: u64) -> Action {
-        action.shortened(duration)
     }
 }

@@ -17,8 +17,7 @@ use super::plan::{Link, Plan, Settings};
 pub use crate::common::schedule::TextError;
 use crate::common::schedule::text::File;
 use crate::compat::numeric::{check_members, parse_values, push_action};
-use crate::core_sim::schedule;
-use crate::core_sim::schedule::text::{FORMAT, NEEDS_APPLICATION};
+use crate::core_sim::schedule::text::NEEDS_APPLICATION;
 
 /// The version that [`Plan::text`] writes. [`Plan::parse`] also reads the next one, which has words
 /// and units.
@@ -53,21 +52,6 @@ impl Plan {
             out += &format!("{CURRENT_INTERFACE}\n");
         }
         out
-    }
-
-    /// Parses the text of a schedule file.
-    ///
-    /// # Errors
-    /// If the text is invalid. The error names the first invalid line and its key, and suggests a
-    /// fix. Also fails if the file has a step or a setting that this type can't express.
-    pub fn parse(text: &str) -> Result<Self, TextError> {
-        let file = FORMAT.read(text)?;
-        if file.version < FORMAT.worded_version {
-            return Self::parse_old(&file);
-        }
-
-        let plan = schedule::Plan::parse(text)?;
-        Self::encode_exactly(&plan).map_err(|problem| file.locate(problem))
     }
 
     /// Parses and validates a file whose values are all numbers.
