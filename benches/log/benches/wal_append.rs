@@ -10,13 +10,15 @@ mod inline_jobs;
 use holm_benches::harness::Harness;
 use holm_benches::records::Records;
 use holm_benches::{Result, data_directory, to_f64};
+use holm_log_benches::subjects::{self, WriteMode};
 use holm_log_benches::{HEADER_BYTES, entries_after, prewritten_file};
-use holm_raft_core::{Entry, LogStart, LogTime};
-use holm_wal::{Batch, Disk, Identity, Options, RealDisk, Wal};
+use holm_raft_core::{LogStart, LogTime};
+use holm_wal::{Batch, Identity, Options, RealDisk, Wal};
 use inline_jobs::with_inline_jobs;
 use std::cell::{LazyCell, RefCell};
 use std::fs::File;
-use std::os::unix::fs::FileExt;
+use std::io;
+use std::ops::Range;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Instant;
@@ -41,15 +43,15 @@ struct Method {
     name: &'static str,
     /// The number of records that are passed to the kernel together.
     batch: usize,
-    is_synced: bool,
+    mode: WriteMode,
     batches_max: usize,
 }
 
 const METHODS: [Method; 4] = [
-    Method { name: "sync/1", batch: 1, is_synced: true, batches_max: 400 },
-    Method { name: "sync/64", batch: 64, is_synced: true, batches_max: 100 },
-    Method { name: "buffered/1", batch: 1, is_synced: false, batches_max: usize::MAX },
-    Method { name: "buffered/64", batch: 64, is_synced: false, batches_max: usize::MAX },
+    Method { name: "sync/1", batch: 1, mode: WriteMode::Synced, batches_max: 400 },
+    Method { name: "sync/64", batch: 64, mode: WriteMode::Synced, batches_max: 100 },
+    Method { name: "buffered/1", batch: 1, mode: WriteMode::Buffered, batches_max: usize::MAX },
+    Method { name: "buffered/64", batch: 64, mode: WriteMode::Buffered, batches_max: usize::MAX },
 ];
 
 type Subject = fn(&Path, &Records, Method) -> Result<f64>;
@@ -95,17 +97,17 @@ fn file_bytes(records: &Records) -> u64 {
     bytes.next_multiple_of(PAGE_BYTES) as u64
 }
 
-/// Times `write`, which receives the number of each batch's first record. Then checks that the
+/// Times `write`, which receives the numbers of each batch's records. Then checks that the
 /// files in `path` contain all records, and returns the records per second.
 fn measure(
     path: &Path,
     records: &Records,
     method: Method,
-    mut write: impl FnMut(usize) -> Result<()>,
+    mut write: impl FnMut(Range<usize>) -> io::Result<()>,
 ) -> Result<f64> {
     let start = Instant::now();
     for first in (0..records.len()).step_by(method.batch) {
-        write(first)?;
+        write(first..first + method.batch)?;
     }
     let rate = to_f64(records.len() as u64) / start.elapsed().as_secs_f64();
 
@@ -113,61 +115,24 @@ fn measure(
     Ok(rate)
 }
 
-/// Appends the entries as one batch, as a member does, and passes them to the kernel.
-fn append(wal: &mut Wal, entries: &[Entry], method: Method) -> Result<()> {
-    wal.append(&Batch { entries, ..Batch::default() })?;
-    if method.is_synced {
-        wal.sync()?;
-    } else {
-        wal.flush()?;
-    }
-    Ok(())
-}
-
 /// Measures appending `records` to Holm's log, in a single segment.
 fn wal(path: &Path, records: &Records, method: Method) -> Result<f64> {
     let disk = with_inline_jobs(RealDisk::open(path)?);
     // The log would create its next segment in a file without a wide margin.
-    let options = Options { segment_bytes: 2 * file_bytes(records) };
-    let mut wal = Wal::create_small(disk, options, Identity::default(), u64::MAX)?;
-    let entries = entries_after(wal.last().index, records);
-
-    measure(path, records, method, |first| {
-        append(&mut wal, &entries[first..][..method.batch], method)
-    })
+    let write = subjects::wal(disk, 2 * file_bytes(records), records, method.mode)?;
+    measure(path, records, method, write)
 }
 
 /// Measures the baseline that copies `records` into a memory-mapped file.
 fn mapped(path: &Path, records: &Records, method: Method) -> Result<f64> {
-    let disk = RealDisk::open(path)?.with_mmap_writes();
-    let file = disk.create("floor", file_bytes(records))?;
-    let size = records[0].len();
-
-    measure(path, records, method, |first| {
-        file.write((first * size) as u64, &[records.joined(first, method.batch)])?;
-        if method.is_synced { Ok(file.sync()?) } else { Ok(()) }
-    })
+    let write = subjects::mmap(path, file_bytes(records), records, method.mode)?;
+    measure(path, records, method, write)
 }
 
 /// Measures the baseline that writes each batch of `records` with one `pwrite`.
 fn pwrite(path: &Path, records: &Records, method: Method) -> Result<f64> {
     let file = prewritten_file(path, file_bytes(records))?;
-    pwrite_at(path, &file, 0, records, method)
-}
-
-/// Measures writing each batch of `records` with one `pwrite`, from offset `start` of `file` on.
-fn pwrite_at(
-    path: &Path,
-    file: &File,
-    start: u64,
-    records: &Records,
-    method: Method,
-) -> Result<f64> {
-    let size = records[0].len();
-    measure(path, records, method, |first| {
-        file.write_all_at(records.joined(first, method.batch), start + (first * size) as u64)?;
-        if method.is_synced { Ok(file.sync_data()?) } else { Ok(()) }
-    })
+    measure(path, records, method, subjects::pwrite(file, 0, records, method.mode))
 }
 
 /// The log and the baseline's file, which all rounds of [`long_run`] share.
@@ -197,7 +162,8 @@ fn long_run(harness: &mut Harness) -> Result<()> {
     const RECORDS: usize = 64 << 10;
     const SIZE: usize = 1 << 10;
 
-    let method = Method { name: "long_run", batch: 64, is_synced: true, batches_max: usize::MAX };
+    let mode = WriteMode::Synced;
+    let method = Method { name: "long_run", batch: 64, mode, batches_max: usize::MAX };
     let round_bytes = (RECORDS * (SIZE + HEADER_BYTES)) as u64;
     let files =
         LazyCell::new(|| LongRunFiles::create(2 * round_bytes).expect("the files can be created"));
@@ -209,11 +175,11 @@ fn long_run(harness: &mut Harness) -> Result<()> {
         let mut wal = files.wal.borrow_mut();
         let entries = entries_after(wal.last().index, &records);
         let compact = Some(LogStart { id: wal.last(), time: LogTime(0) });
-        measure(files.log_directory.path(), &records, method, |first| {
-            if first + method.batch == RECORDS {
-                wal.append(&Batch { compact, ..Batch::default() })?;
+        measure(files.log_directory.path(), &records, method, |range| {
+            if range.end == RECORDS {
+                wal.append(&Batch { compact, ..Batch::default() }).map_err(io::Error::other)?;
             }
-            append(&mut wal, &entries[first..][..method.batch], method)
+            subjects::append(&mut wal, &entries[range], mode)
         })
     };
 
@@ -221,7 +187,8 @@ fn long_run(harness: &mut Harness) -> Result<()> {
     let pwrite = || {
         let records = Records::new(round(), RECORDS, SIZE + HEADER_BYTES);
         let start = round() % 2 * round_bytes;
-        pwrite_at(files.baseline_directory.path(), &files.baseline, start, &records, method)
+        let write = subjects::pwrite(&files.baseline, start, &records, mode);
+        measure(files.baseline_directory.path(), &records, method, write)
     };
 
     harness.compare(method.name, UNIT, [("holm-wal", &wal), (EQUAL_BYTES, &pwrite)]).map(drop)

@@ -3,7 +3,7 @@
 //! Each writer queues one batch, and waits until it is durable. A waiting writer that finds no sync
 //! in flight commits all queued batches together.
 
-use crate::subjects::Commit;
+use holm_log_benches::subjects::Commit;
 use std::ops::Range;
 use std::sync::{Condvar, Mutex, MutexGuard};
 use std::time::Instant;

@@ -1,6 +1,8 @@
 //! What the benchmarks of the log share.
 #![forbid(unsafe_code)]
 
+pub mod subjects;
+
 use bytes::Bytes;
 use holm_raft_core::{Entry, EntryId, EntryKind, Index, LogTime, Term};
 use holm_wal::{Disk, RealDisk};

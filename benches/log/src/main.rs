@@ -6,7 +6,6 @@ mod arguments;
 mod group_commit;
 mod measure;
 mod report;
-mod subjects;
 
 use arguments::Arguments;
 use clap::Parser;

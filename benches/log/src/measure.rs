@@ -2,10 +2,10 @@
 //! in turn, so that a change in the disk's speed affects them alike.
 
 use crate::group_commit;
-use crate::subjects::Subject;
 use holm_benches::records::Records;
 use holm_benches::{Result, to_f64};
 use holm_log_benches::HEADER_BYTES;
+use holm_log_benches::subjects::Subject;
 use std::fmt;
 use std::path::Path;
 use std::time::{Duration, Instant};

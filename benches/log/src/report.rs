@@ -1,9 +1,9 @@
 //! Prints the results, and saves them in a new directory as text, CSV and a plot.
 
 use crate::measure::{Case, Measurement, Round};
-use crate::subjects::Subject;
 use holm_benches::plot::{self, Axis};
 use holm_benches::{Result, Summary, csv, percentile, to_f64};
+use holm_log_benches::subjects::Subject;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
 use std::io::{self, ErrorKind, Write};

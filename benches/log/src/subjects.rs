@@ -1,9 +1,12 @@
-//! The log and its two baselines, which write equal bytes to preallocated files of equal size.
+//! The log and its two baselines, which write batches of records to preallocated files.
 
+use crate::{HEADER_BYTES, entries_after, prewritten_file};
 use holm_benches::Result;
 use holm_benches::records::Records;
-use holm_log_benches::{HEADER_BYTES, entries_after, prewritten_file};
+use holm_raft_core::Entry;
 use holm_wal::{Batch, Disk, Identity, Options, RealDisk, Wal};
+use std::borrow::Borrow;
+use std::fs::File;
 use std::io;
 use std::ops::Range;
 use std::os::unix::fs::FileExt;
@@ -12,17 +15,30 @@ use std::sync::Arc;
 
 /// A way to append records durably.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Subject {
+pub enum Subject {
+    /// Holm's log.
     Wal,
+    /// One `pwrite` for each batch.
     Pwrite,
+    /// A copy into a memory map.
     Mmap,
 }
 
+/// How far a batch gets before its write returns.
+#[derive(Clone, Copy)]
+pub enum WriteMode {
+    /// The batch is durable.
+    Synced,
+    /// The kernel has the batch.
+    Buffered,
+}
+
 /// Writes the records with these numbers, and syncs once.
-pub(crate) type Commit<'a> = Box<dyn FnMut(Range<usize>) -> io::Result<()> + Send + 'a>;
+pub type Commit<'a> = Box<dyn FnMut(Range<usize>) -> io::Result<()> + Send + 'a>;
 
 impl Subject {
-    pub(crate) const fn name(self) -> &'static str {
+    /// The name in tables and plots.
+    pub const fn name(self) -> &'static str {
         match self {
             Self::Wal => "holm-wal",
             Self::Pwrite => "pwrite",
@@ -32,56 +48,94 @@ impl Subject {
 
     /// Generates records for payloads of `size` bytes. A baseline's records are longer by the
     /// header that the log adds.
-    pub(crate) fn records(self, count: usize, size: usize) -> Records {
+    pub fn records(self, count: usize, size: usize) -> Records {
         let padding = if self == Self::Wal { 0 } else { HEADER_BYTES };
         Records::new(0, count, size + padding)
     }
 
     /// Creates a file of `file_bytes` in `directory`, and prepares to append `records` to it.
-    pub(crate) fn create<'a>(
+    pub fn create<'a>(
         self,
         directory: &Path,
         file_bytes: u64,
         records: &'a Records,
     ) -> Result<Commit<'a>> {
-        match self {
-            Self::Wal => wal(directory, file_bytes, records),
-            Self::Pwrite => pwrite(directory, file_bytes, records),
-            Self::Mmap => mmap(directory, file_bytes, records),
-        }
+        let mode = WriteMode::Synced;
+        Ok(match self {
+            Self::Wal => {
+                let disk = Arc::new(RealDisk::open(directory)?);
+                Box::new(wal(disk, file_bytes, records, mode)?)
+            }
+            Self::Pwrite => {
+                let file = prewritten_file(directory, file_bytes)?;
+                Box::new(pwrite(file, 0, records, mode))
+            }
+            Self::Mmap => Box::new(mmap(directory, file_bytes, records, mode)?),
+        })
     }
 }
 
-fn wal<'a>(directory: &Path, file_bytes: u64, records: &'a Records) -> Result<Commit<'a>> {
-    let disk = Arc::new(RealDisk::open(directory)?);
+/// Creates a log with segments of `file_bytes`. Returns a function that appends a range of
+/// `records` as one batch.
+pub fn wal(
+    disk: Arc<dyn Disk>,
+    file_bytes: u64,
+    records: &Records,
+    mode: WriteMode,
+) -> Result<impl FnMut(Range<usize>) -> io::Result<()>> {
     let options = Options { segment_bytes: file_bytes };
     let mut wal = Wal::create_small(disk, options, Identity::default(), file_bytes)?;
     let entries = entries_after(wal.last().index, records);
 
-    Ok(Box::new(move |range| {
-        let batch = Batch { entries: &entries[range], ..Batch::default() };
-        wal.append(&batch).map_err(io::Error::other)?;
-        wal.sync().map_err(io::Error::other)?;
-        Ok(())
-    }))
+    Ok(move |range: Range<usize>| append(&mut wal, &entries[range], mode))
 }
 
-fn pwrite<'a>(directory: &Path, file_bytes: u64, records: &'a Records) -> Result<Commit<'a>> {
-    let file = prewritten_file(directory, file_bytes)?;
-
-    Ok(Box::new(move |range| {
-        let offset = range.start * records[0].len();
-        file.write_all_at(records.joined(range.start, range.len()), offset as u64)?;
-        file.sync_data()
-    }))
+/// Appends the entries as one batch, as a member does.
+pub fn append(wal: &mut Wal, entries: &[Entry], mode: WriteMode) -> io::Result<()> {
+    wal.append(&Batch { entries, ..Batch::default() }).map_err(io::Error::other)?;
+    match mode {
+        WriteMode::Synced => wal.sync().map(drop).map_err(io::Error::other),
+        WriteMode::Buffered => wal.flush(),
+    }
 }
 
-fn mmap<'a>(directory: &Path, file_bytes: u64, records: &'a Records) -> Result<Commit<'a>> {
+/// Returns a function that writes a range of `records` with one `pwrite`. The first record belongs
+/// at offset `start` of `file`.
+pub fn pwrite(
+    file: impl Borrow<File>,
+    start: u64,
+    records: &Records,
+    mode: WriteMode,
+) -> impl FnMut(Range<usize>) -> io::Result<()> {
+    let size = records[0].len();
+
+    move |range: Range<usize>| {
+        let file: &File = file.borrow();
+        let offset = start + (range.start * size) as u64;
+        file.write_all_at(records.joined(range.start, range.len()), offset)?;
+        match mode {
+            WriteMode::Synced => file.sync_data(),
+            WriteMode::Buffered => Ok(()),
+        }
+    }
+}
+
+/// Creates and maps a file of `file_bytes`. Returns a function that copies a range of `records`
+/// into the map.
+pub fn mmap<'a>(
+    directory: &Path,
+    file_bytes: u64,
+    records: &'a Records,
+    mode: WriteMode,
+) -> Result<impl FnMut(Range<usize>) -> io::Result<()> + use<'a>> {
     let file = RealDisk::open(directory)?.with_mmap_writes().create("baseline", file_bytes)?;
+    let size = records[0].len();
 
-    Ok(Box::new(move |range| {
-        let offset = range.start * records[0].len();
-        file.write(offset as u64, &[records.joined(range.start, range.len())])?;
-        file.sync()
-    }))
+    Ok(move |range: Range<usize>| {
+        file.write((range.start * size) as u64, &[records.joined(range.start, range.len())])?;
+        match mode {
+            WriteMode::Synced => file.sync(),
+            WriteMode::Buffered => Ok(()),
+        }
+    })
 }
