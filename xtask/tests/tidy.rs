@@ -192,12 +192,10 @@ fn crate_dependencies_follow_layers() {
 
 #[test]
 fn modules_import_only_lower_layers() {
-    let files = sources();
-    let violations: Vec<String> = LAYERS
-        .iter()
-        .flat_map(|(directory, layers)| upward_imports(&files, directory, layers))
-        .collect();
-    assert!(violations.is_empty(), "{}", violations.join("\n"));
+    for (directory, layers) in LAYERS {
+        // Any layer re-exports the aliases of its own items from `compat`.
+        check_layers(directory, "lib bin compat", layers, |name| name == "compat");
+    }
 }
 
 #[test]
@@ -213,39 +211,48 @@ fn generic_node_does_not_name_the_store() {
     }
 }
 
-/// The imports of files in `directory` from a higher layer.
-fn upward_imports(files: &BTreeMap<String, String>, directory: &str, layers: &str) -> Vec<String> {
+/// Checks that each of the `layers` in `directory` imports only the layers after it, and the names
+/// that `is_shared` accepts. Other modules must be listed in `top`, and may import anything.
+fn check_layers(directory: &str, top: &str, layers: &str, is_shared: impl Fn(&str) -> bool) {
     let layers: Vec<&str> = layers.split(' ').collect();
     let parent = format!("crate::{}", directory.split_once("src/").unwrap().1.replace('/', "::"));
-    let depth = |layer: &str| layers.iter().position(|known| *known == layer);
-    let exported =
-        exported(files.get(&format!("{directory}lib.rs")).map_or("", |lib| lib), &layers);
+
+    let mut files = sources();
+    files.retain(|name, _| name.starts_with(directory) && !name.contains("/tests"));
+    assert!(!files.is_empty(), "{directory} has no code");
+    let lib = files.get(&format!("{directory}lib.rs"));
+    let exported = exported(lib.map_or("", String::as_str), &layers);
+
     let mut violations = Vec::new();
-    for (name, text) in files.iter().filter(|(name, _)| !name.contains("/tests")) {
-        let Some(path) = name.strip_prefix(directory) else { continue };
-        let modules: Vec<&str> = path.trim_end_matches(".rs").split('/').collect();
-        if ["lib", "bin", "compat"].contains(&modules[0]) {
+    for (name, text) in &files {
+        let path = &name[directory.len()..];
+        let own = first_name(path);
+        if top.split(' ').any(|module| module == own) {
             continue;
         }
-        let Some(own) = depth(modules[0]) else {
+        let Some(depth) = layers.iter().position(|layer| *layer == own) else {
             violations.push(format!("{name} is in no layer: move it to one of {layers:?}"));
             continue;
         };
+
         let code = shipped(text);
         for item in code.split(&parent).skip(1).flat_map(first_names) {
             let layer = exported.get(item).copied().unwrap_or(item);
-            // Any layer re-exports the aliases of its own items from `compat`.
-            if layer != "compat" && depth(layer).is_none_or(|depth| depth < own) {
+            if !layers[depth..].contains(&layer) && !is_shared(layer) {
                 violations
                     .push(format!("{name} imports {parent}{item}, which is in no layer below"));
             }
         }
-        if code.contains(&"super::".repeat(modules.len())) {
-            violations
-                .push(format!("{name} leaves its layer through super::; write crate:: instead"));
+        if leaves_through_super(path, &code) {
+            violations.push(format!("{name} leaves its layer through super::; write crate::"));
         }
     }
-    violations
+    assert!(violations.is_empty(), "{}", violations.join("\n"));
+}
+
+/// Whether the file at `path` uses `super::` to leave the first module of that path.
+fn leaves_through_super(path: &str, code: &str) -> bool {
+    code.contains(&"super::".repeat(path.split('/').count()))
 }
 
 /// The first name of a path, or of each path in a group such as `{a, b::c}`.

@@ -1,7 +1,7 @@
 //! The rules for the parts of `raft-core`, which `docs/internals/architecture.md` shows. They are
 //! not plain layers, because the protocol and its extensions call each other.
 
-use super::{first_name, first_names, shipped, sources};
+use super::{first_name, first_names, leaves_through_super, shipped, sources};
 
 /// The parts with import rules, and the other parts that each may import.
 const PARTS: [(&str, &[&str]); 4] = [
@@ -16,7 +16,7 @@ const UNRESTRICTED: [&str; 3] = ["lib", "compat", "support"];
 const HOOKS: [&str; 3] = ["limit", "mutation", "probe"];
 
 /// Returns the shipped code of each file below `directory`, with the path from there.
-pub(super) fn code_in(directory: &str) -> Vec<(String, String)> {
+fn code_in(directory: &str) -> Vec<(String, String)> {
     let mut files = Vec::new();
     for (name, text) in sources() {
         if let Some(path) = name.strip_prefix(directory)
@@ -30,11 +30,6 @@ pub(super) fn code_in(directory: &str) -> Vec<(String, String)> {
 
     assert!(!files.is_empty(), "{directory} has no code");
     files
-}
-
-/// Whether the file at `path` uses `super::` to leave the first module of that path.
-pub(super) fn leaves_through_super(path: &str, code: &str) -> bool {
-    code.contains(&"super::".repeat(path.split('/').count()))
 }
 
 #[test]
