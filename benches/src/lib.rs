@@ -6,7 +6,6 @@ pub mod csv;
 pub mod disk;
 #[cfg(feature = "harness")]
 pub mod harness;
-pub mod memory;
 pub mod plot;
 pub mod records;
 
