@@ -144,8 +144,6 @@ enum Task {
         #[arg(long)]
         seed: Option<u64>,
     },
-    /// Compare sealed sessions with other sealed tokens, and measure tickets.
-    SessionPeers,
     /// Compare the log with other logs (several minutes, and 4 GiB of disk).
     LogPeers {
         /// A short run of half a minute.
@@ -190,9 +188,6 @@ fn main() -> ExitCode {
         Task::Upgrades { seeds } => compat::upgrades(&seeds),
         Task::Cluster { arguments } => cluster(&arguments),
         Task::Load { minutes, seed } => load(minutes, seed),
-        Task::SessionPeers => {
-            run(cargo(&["run", "--release", "--manifest-path", PEERS, "-p", "holm-session-peers"]))
-        }
         Task::LogPeers { quick, directory } => {
             log_peers(quick.then_some("--quick"), directory.as_deref())
         }
