@@ -3,7 +3,6 @@
 //! applies every command. Messages are not serialized.
 #![forbid(unsafe_code)]
 
-#[path = "../../benches/core_proposals/cluster.rs"]
 mod holm;
 mod omni;
 mod tikv;

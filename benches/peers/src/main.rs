@@ -6,7 +6,6 @@
 //! measurement once, for profiling.
 #![forbid(unsafe_code)]
 
-#[path = "../../benches/core_proposals/stopwatch.rs"]
 mod stopwatch;
 
 use clap::Parser;
