@@ -62,18 +62,6 @@ enum Task {
         #[arg(long, default_value_t = 60)]
         seconds: u64,
     },
-    /// Run a number of seeds in both simulators. `cargo sim campaign` runs for a given time.
-    Campaign {
-        /// Seeds for the core simulator; 0 skips it.
-        #[arg(long, default_value_t = 10_000)]
-        core: u64,
-        /// Seeds for the node simulator; 0 skips it.
-        #[arg(long, default_value_t = 1_000)]
-        node: u64,
-        /// The first seed, to repeat a campaign; by default a new one.
-        #[arg(long)]
-        first_seed: Option<u64>,
-    },
     /// Measure which lines the simulators execute (needs `rustup component add llvm-tools`, or
     /// llvm-cov and llvm-profdata of rustc's LLVM version).
     SimCoverage {
@@ -167,7 +155,6 @@ fn main() -> ExitCode {
         Task::Lessons { simulator } => lessons::draw(simulator),
 
         Task::Fuzz { target, seconds } => fuzz::fuzz(target.as_deref(), seconds),
-        Task::Campaign { core, node, first_seed } => campaign(core, node, first_seed),
         Task::SimCoverage { seeds } => sim_coverage::measure(seeds),
         Task::Exhaustive => exhaustive(),
         Task::Mutants => mutants(),
@@ -250,27 +237,6 @@ fn install(name: &str) -> Result<(), String> {
     let installed = cargo(&[name, "--version"]).output().is_ok_and(|o| o.status.success());
     let package = format!("cargo-{name}");
     if installed { Ok(()) } else { run(cargo(&["install", "--locked", &package])) }
-}
-
-/// Runs `core` seeds in the core simulator and `node` seeds in the node simulator, on all processor
-/// cores.
-fn campaign(core: u64, node: u64, first_seed: Option<u64>) -> Result<(), String> {
-    // A seed takes far longer than a microsecond, so successive campaigns never overlap.
-    let now = std::time::UNIX_EPOCH.elapsed().map_err(|error| error.to_string())?;
-    let first = first_seed.unwrap_or(now.as_secs() * 1_000_000 + u64::from(now.subsec_micros()));
-    first.checked_add(core.max(node)).ok_or("the last seed is too large; lower --first-seed")?;
-    println!("to repeat: cargo xtask campaign --first-seed {first} --core {core} --node {node}");
-    let jobs = std::thread::available_parallelism().map_or(1, usize::from).to_string();
-    if core > 0 {
-        let sweep = ["run", "--release", "-p", "holm-sim", "--", "sweep", "--world", "core"];
-        let seeds = format!("{first}..{}", first + core);
-        run(cargo(&[&sweep[..], &["--seeds", &seeds, "--jobs", &jobs, "--counters"]].concat()))?;
-    }
-    if node > 0 {
-        let seeds = format!("{first}..{}", first + node);
-        run(cargo(&["sim", "sweep", "--seeds", &seeds, "--jobs", &jobs, "--counters"]))?;
-    }
-    Ok(())
 }
 
 /// Builds Holm's release binary and runs the cluster benchmark with it.
