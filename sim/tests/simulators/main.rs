@@ -7,6 +7,7 @@ mod campaign;
 mod check;
 mod core;
 mod experiments;
+mod jepsen;
 mod node;
 mod protocols;
 mod restarts;
