@@ -10,6 +10,8 @@ mod features;
 mod guarantees;
 #[path = "tidy/manual.rs"]
 mod manual;
+#[path = "tidy/paths.rs"]
+mod paths;
 #[path = "tidy/releases.rs"]
 mod releases;
 #[path = "tidy/runtime_layout.rs"]

@@ -1,12 +1,12 @@
 //! Runs the linearizability checker on 102 histories that Jepsen recorded from a real etcd, and
 //! compares the verdicts. The data comes from github.com/ahorn/linearizability-checker, as kept by
 //! github.com/anishathalye/porcupine (MIT), and is not in this repository: `jepsen.tar.xz` and
-//! `verdicts.txt` are read from the directory in `HOLM_JEPSEN`, or from `shared/porcupine` next to
-//! the repository. One short history is always checked.
+//! `verdicts.txt` are read from the directory in `HOLM_JEPSEN`. One short history is always
+//! checked.
 
 use holm_sim::checkers::linearizable::{Call, Verdict, find_order};
 use std::collections::HashMap;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::Command;
 
 /// The step limit: several times what the longest search needs.
@@ -115,11 +115,8 @@ fn compare_and_set_needs_expected_value() {
 
 /// Returns the directory with the Jepsen data.
 fn data() -> PathBuf {
-    let default_path = || Path::new(env!("CARGO_MANIFEST_DIR")).join("../../shared/porcupine");
-    let directory = std::env::var_os("HOLM_JEPSEN").map_or_else(default_path, PathBuf::from);
-    let exists = directory.join("verdicts.txt").exists();
-    assert!(exists, "NOT RUN: no verdicts.txt in {}; set HOLM_JEPSEN", directory.display());
-    directory
+    let directory = std::env::var_os("HOLM_JEPSEN").map(PathBuf::from);
+    directory.expect("NOT RUN: set HOLM_JEPSEN to the directory with Jepsen's histories")
 }
 
 #[test]
