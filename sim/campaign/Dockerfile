@@ -1,4 +1,4 @@
-# The image that kubernetes.yaml runs: only `holm-sim`, with both simulators. Build it from the
+# The image that kubernetes.yaml runs: only `holm-sim`, built with madsim. Build it from the
 # workspace root:
 #   docker build -f sim/campaign/Dockerfile -t "$HOLM_IMAGE" .
 ARG RUST=rust:1.95-bookworm

@@ -17,14 +17,15 @@
 //! [`protocol`] runs any consensus core under the same networks and crashes, and `experiment`
 //! measures cores in scenarios that a file describes.
 //!
-//! # The two simulators
+//! # Testing Holm itself
 //!
-//! Both simulators run Holm's production code and return an [`Outcome`]:
+//! The core and node simulators run Holm's production code and return an [`Outcome`]:
 //!
 //! - [`core_sim`] runs the Raft core and the log on a simulated disk, event by event and without
 //!   async. It is fast and needs no special build.
 //! - [`node_sim`] runs the whole `holm::Node`, including the driver and the transport, on a
-//!   simulated network and disk. It requires `--cfg madsim`, which `cargo sim` sets.
+//!   simulated network and disk. It requires `--cfg madsim`, which `cargo sim` sets. The
+//!   module also simulates two clusters that exchange data through couriers.
 //!
 //! A run ends at the first violated invariant, which the outcome reports as a [`Violation`].
 #![forbid(unsafe_code)]

@@ -5,9 +5,9 @@
 //! come from etcd's `etcdraft.tla`, or else from the proof that accompanies the thesis' `raft.tla`.
 //! The modules `linearizable`, `exactly_once` and `reads` check the responses that clients receive.
 //!
-//! `protocol` validates each step of both simulators against the specification. That covers the
-//! public checkers of votes, quorums, configurations, heartbeat rounds and outgoing messages, which
-//! therefore remain only for other programs, in `compat`.
+//! `protocol` validates each step of the core and node simulators against the specification. That
+//! covers the public checkers of votes, quorums, configurations, heartbeat rounds and outgoing
+//! messages, which therefore remain only for other programs, in `compat`.
 
 pub mod contact;
 pub mod describe;

@@ -1,5 +1,6 @@
-//! The checkers of the protocol, which both simulators feed with the same [`Probe`]s: trace
-//! validation against `holm-spec`, and the rules about timers and contents that it leaves out.
+//! The checkers of the protocol, which the core and node simulators feed with the same [`Probe`]s:
+//! trace validation against `holm-spec`, and the rules about timers and contents that it leaves
+//! out.
 
 mod activation;
 mod deadlines;

@@ -1,4 +1,4 @@
-//! Log corruption faults shared by both simulators.
+//! Log corruption faults shared by the core and node simulators.
 
 use super::random::Random;
 use super::units::MILLISECOND;

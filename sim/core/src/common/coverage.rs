@@ -39,7 +39,7 @@ pub(crate) static PAIRS: LazyLock<Vec<(String, [usize; 2])>> = LazyLock::new(|| 
     pairs.map(|[a, b]| (format!("pair: {} and {}", FEATURES[a].0, FEATURES[b].0), [a, b])).collect()
 });
 
-/// Identifies one of the two simulators.
+/// Identifies the core simulator or the node simulator.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum World {

@@ -21,7 +21,7 @@ pub const FAILOVER_TIMEOUTS: u64 = 25;
 /// others only once its own timer has expired.
 pub const DURATION_TIMEOUTS: u64 = 3;
 
-/// The faults that can persist in both simulators. Repetitions are weights.
+/// The faults that can persist in the core and node simulators. Repetitions are weights.
 const KINDS: &str = "kill power-cut pause isolate slow-start stall stall stall fill-disk fill-disk \
                      clock-rate cut cut cut partition half-open lossy slow throttle isolate-island";
 

@@ -21,7 +21,7 @@ pub struct Found<'a> {
 
 type State = (&'static str, fn(&Found<'_>) -> bool);
 
-/// The states that both simulators must reach.
+/// The states that the core and node simulators must reach.
 pub(crate) const STATES: &[State] = &[
     ("restart: torn tail", |found| found.log.torn.is_some()),
     ("restart: log without entries", |found| {
