@@ -20,7 +20,7 @@
 //! | [`disks`]: slow disks | `awaits_votes_on_disks`, `disk_allowance_ticks` | no wait |
 //! | | `has_disk_failed`, `is_disk_stalled` | false |
 //! | [`handover`]: a leader without progress | `tick_handover`, `is_pausing` | the leader stays |
-//! | [`pacing`]: traffic | `round_interval`, `inflight_limits`, `chunk_limits` | as configured |
+//! | [`flow_control`] | `round_interval`, `inflight_limits`, `chunk_limits` | as configured |
 //! | | `is_heartbeat_due`, `voters_for_reads` | each round goes to all followers |
 //! | | `keeps_up`, `overtaking_rounds`, `snapshot_buffer_bytes` | no effect |
 //!
@@ -28,8 +28,8 @@
 
 mod disks;
 mod exchange;
+mod flow_control;
 mod handover;
-mod pacing;
 mod peers;
 mod priority;
 mod promise;
@@ -43,8 +43,8 @@ pub use witness::WitnessStatus;
 
 pub(crate) use disks::Disk;
 pub(crate) use exchange::{Exchange, History, report};
+pub(crate) use flow_control::FlowControl;
 pub(crate) use handover::{Backoff, Watchdog};
-pub(crate) use pacing::Pacing;
 pub(crate) use peers::Peers;
 pub(crate) use priority::{Eligibility, Preference};
 pub(crate) use promise::{Promise, Promises};

@@ -175,7 +175,7 @@ impl Raft {
 
         // A transfer has little time, and on a thin link even a few entries take long.
         let is_up_to_date = if core.timeouts.is_adaptive() {
-            progress.pacing.keeps_up() || progress.matched >= core.log.committed()
+            progress.flow_control.keeps_up() || progress.matched >= core.log.committed()
         } else {
             core.has_caught_up(progress)
         };

@@ -268,7 +268,7 @@ impl Core {
     /// Whether a follower's log is non-empty, and lags by at most `caught_up_entries` or by at most
     /// an election timeout. On a long link, many entries are always in flight.
     pub(crate) fn has_caught_up(&self, progress: &Progress) -> bool {
-        self.is_close_to(progress, self.log.last().index) || progress.pacing.keeps_up()
+        self.is_close_to(progress, self.log.last().index) || progress.flow_control.keeps_up()
     }
 
     /// Whether a follower's log is non-empty, and ends at most `caught_up_entries` before `index`.

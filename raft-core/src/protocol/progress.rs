@@ -4,7 +4,7 @@
 //! then *replicates* with a window of appends in flight, so `next` runs ahead of `matched`. If the
 //! entries that the follower needs are compacted, the leader sends a *snapshot* (paper §7).
 
-use crate::extensions::{Eligibility, Pacing};
+use crate::extensions::{Eligibility, FlowControl};
 use crate::limit::{self, Limit};
 use crate::mutation::bug;
 use crate::protocol::install_snapshot::{LogPosition, SnapshotSender};
@@ -31,7 +31,7 @@ pub(crate) struct Progress {
     last_append_round: u64,
     /// Whether the follower has responded since the last quorum check.
     pub(crate) active: bool,
-    pub(crate) pacing: Pacing,
+    pub(crate) flow_control: FlowControl,
     pub(crate) eligibility: Eligibility,
     /// Limits the entries in flight.
     slow_start: SlowStart,
@@ -86,7 +86,7 @@ impl Progress {
             round: 0,
             last_append_round: 0,
             active: true,
-            pacing: Pacing::NEW,
+            flow_control: FlowControl::NEW,
             eligibility: Eligibility::NEW,
             slow_start: SlowStart::UNLIMITED,
             state: ProgressState::Probe { in_flight: false },
@@ -98,7 +98,7 @@ impl Progress {
         self.matched = Index(0);
         self.next = next;
         self.commit_sent = Index(0);
-        self.pacing = Pacing::NEW;
+        self.flow_control = FlowControl::NEW;
         self.state = ProgressState::Probe { in_flight: false };
     }
 

@@ -37,7 +37,7 @@ const FULL_DISK_ROUNDS: u64 = 32;
 
 /// A leader's timers for one follower. They run only if the leader adapts to its links.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub(crate) struct Pacing {
+pub(crate) struct FlowControl {
     /// Ticks since the last heartbeat to the follower, or `None` before the first one.
     heartbeat_age_ticks: Option<u32>,
     /// The leader's last index at the start of the current catch-up round (thesis §4.2.1).
@@ -50,7 +50,7 @@ pub(crate) struct Pacing {
     snapshot_bytes: u64,
 }
 
-impl Pacing {
+impl FlowControl {
     pub(crate) const NEW: Self = Self {
         heartbeat_age_ticks: None,
         catch_up_target: Index(0),
@@ -92,11 +92,11 @@ impl Core {
     pub(crate) fn tick_followers(&self, leader: &mut Leader) {
         for (node, progress) in &mut leader.followers {
             if self.timeouts.is_adaptive() {
-                self.tick_pacing(progress);
+                self.tick_flow_control(progress);
             }
             if self.adaptive_link(*node).is_some_and(|link| link.is_congested) {
                 progress.on_congestion();
-            } else if progress.pacing.keeps_up && progress.matched >= self.log.committed() {
+            } else if progress.flow_control.keeps_up && progress.matched >= self.log.committed() {
                 // The larger window may release entries.
                 leader.dirty |=
                     progress.is_in_slow_start() && progress.next <= self.log.last().index;
@@ -125,7 +125,7 @@ impl Core {
         let may_release_entries = progress.is_in_slow_start()
             && progress.matched >= self.log.committed()
             && progress.next <= self.log.last().index
-            && (progress.pacing.keeps_up || self.ends_catch_up_round(progress));
+            && (progress.flow_control.keeps_up || self.ends_catch_up_round(progress));
         if may_release_entries {
             return NEXT_TICK;
         }
@@ -139,31 +139,32 @@ impl Core {
 
     /// Whether the next tick judges again whether a follower keeps up.
     pub(crate) fn ends_catch_up_round(&self, progress: &Progress) -> bool {
-        self.timeouts.is_adaptive() && progress.matched >= progress.pacing.catch_up_target
+        self.timeouts.is_adaptive() && progress.matched >= progress.flow_control.catch_up_target
     }
 
     /// Advances a follower's timers, and judges whether it keeps up with the log (thesis §4.2.1).
-    fn tick_pacing(&self, progress: &mut Progress) {
+    fn tick_flow_control(&self, progress: &mut Progress) {
         if let Some(sender) = progress.snapshot_sender()
             && let Some((_, length)) = sender.stored_and_length()
         {
-            progress.pacing.snapshot_bytes = length;
+            progress.flow_control.snapshot_bytes = length;
         }
 
         let ends_round = self.ends_catch_up_round(progress);
-        let pacing = &mut progress.pacing;
-        pacing.heartbeat_age_ticks = pacing.heartbeat_age_ticks.map(|age| age.saturating_add(1));
-        pacing.catch_up_ticks = pacing.catch_up_ticks.saturating_add(1);
+        let flow_control = &mut progress.flow_control;
+        flow_control.heartbeat_age_ticks =
+            flow_control.heartbeat_age_ticks.map(|age| age.saturating_add(1));
+        flow_control.catch_up_ticks = flow_control.catch_up_ticks.saturating_add(1);
 
         // A catch-up round fails as soon as it has taken longer than an election timeout.
-        let is_in_time = pacing.catch_up_ticks <= self.timeout_with(progress.member.node);
-        pacing.keeps_up &= is_in_time;
+        let is_in_time = flow_control.catch_up_ticks <= self.timeout_with(progress.member.node);
+        flow_control.keeps_up &= is_in_time;
 
         // A completed round starts the next one. The first round has no target, and proves nothing.
         if ends_round {
-            pacing.keeps_up = is_in_time && pacing.catch_up_target > Index(0);
-            pacing.catch_up_target = self.log.last().index;
-            pacing.catch_up_ticks = 0;
+            flow_control.keeps_up = is_in_time && flow_control.catch_up_target > Index(0);
+            flow_control.catch_up_target = self.log.last().index;
+            flow_control.catch_up_ticks = 0;
         }
     }
 
@@ -226,7 +227,7 @@ impl Core {
             wait_ticks -= self.elapsed_ticks % round_interval;
         }
 
-        let age = progress.pacing.heartbeat_age_ticks;
+        let age = progress.flow_control.heartbeat_age_ticks;
         age.is_none_or(|age| age.saturating_add(wait_ticks) > self.heartbeat_interval(progress))
     }
 
@@ -259,7 +260,7 @@ impl Core {
     /// Restarts a follower's heartbeat timer.
     pub(crate) const fn record_heartbeat(&self, progress: &mut Progress) {
         if self.timeouts.is_adaptive() {
-            progress.pacing.heartbeat_age_ticks = Some(0);
+            progress.flow_control.heartbeat_age_ticks = Some(0);
         }
     }
 
@@ -295,7 +296,7 @@ impl Core {
     pub(crate) fn retains_for_congestion(&self, progress: &Progress, index: Index) -> bool {
         let start = self.log.start().index;
         let link = self.adaptive_link(progress.member.node);
-        let bytes_max = progress.pacing.snapshot_bytes.max(RETAINED_BYTES_MIN);
+        let bytes_max = progress.flow_control.snapshot_bytes.max(RETAINED_BYTES_MIN);
 
         // A slow start empties the queue, although the link is no faster than before.
         link.is_some_and(|link| link.is_congested || progress.is_in_slow_start())
