@@ -50,7 +50,7 @@ pub(crate) use priority::{Eligibility, Preference};
 pub(crate) use promise::{Promise, Promises};
 pub(crate) use repair::Repair;
 pub(crate) use timeouts::Timeouts;
-pub(crate) use witness::{Throttle, Witness};
+pub(crate) use witness::{Witness, WritePacing};
 
 use crate::probe::Probe;
 use crate::protocol::raft::{Raft, Role};

@@ -7,16 +7,16 @@
 //!   consists of data voters. Every other quorum then has a data voter that the witness can elect.
 //! - The witness is *active* while the data voters fail to form a quorum. It then receives an entry
 //!   once its acknowledgement would complete a quorum. Any earlier, an entry that cannot commit
-//!   would make the witness refuse its vote to data voters that hold every committed entry. The
-//!   [`throttle`] delays entries further while a data voter catches up.
+//!   would make the witness refuse its vote to data voters that hold every committed entry. While
+//!   a data voter catches up, [`write_pacing`] delays entries further.
 
 mod backlog;
 mod catch_up;
 #[cfg(test)]
 mod tests;
-mod throttle;
+mod write_pacing;
 
-pub(crate) use throttle::Throttle;
+pub(crate) use write_pacing::WritePacing;
 
 use crate::extensions::peers::TRANSIT_MARGIN_MILLIS;
 use crate::mutation::bug;
@@ -189,7 +189,7 @@ impl Core {
         });
         let limit = longest_log.unwrap_or_default().min(quorum_index);
 
-        // The throttle may lower the limit, but committed entries are always safe to send.
+        // Write pacing may lower the limit, but committed entries are always safe to send.
         limit.min(self.paced_index().unwrap_or(limit)).max(self.log.committed())
     }
 
@@ -236,7 +236,7 @@ impl Core {
         }
 
         match witness.mode {
-            // The throttle grants credit at each tick, which releases waiting entries.
+            // Write pacing grants credit at each tick, which releases waiting entries.
             Mode::Active { .. } if self.log.committed() < self.log.last().index => NEXT_TICK,
             // A return to standby sends nothing, and a quorum check precedes the next activation.
             Mode::Active { .. } => NO_DEADLINE,
@@ -284,12 +284,12 @@ impl Core {
             return Mode::STANDBY;
         }
 
-        // Start another round. Its target omits the entries that wait for the throttle, because
+        // Start another round. Its target omits the entries that pacing holds back, because
         // under full load those never run out.
         Mode::active(self.last_committable())
     }
 
-    /// Returns the last entry that does not wait for the throttle.
+    /// Returns the last entry that write pacing does not hold back.
     pub(super) fn last_committable(&self) -> Index {
         let last = self.log.last().index;
         self.paced_index().map_or(last, |paced| paced.min(last))

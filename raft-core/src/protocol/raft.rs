@@ -4,7 +4,7 @@
 #[cfg(doc)]
 use crate::Input;
 use crate::extensions::{
-    Backoff, Disk, Exchange, Peers, Preference, Promise, Repair, Throttle, Timeouts,
+    Backoff, Disk, Exchange, Peers, Preference, Promise, Repair, Timeouts, WritePacing,
 };
 use crate::mutation::bug;
 use crate::probe::Probe;
@@ -105,7 +105,7 @@ pub(crate) struct Core {
     pub(crate) preference: Preference,
     pub(crate) promise: Option<Promise>,
     pub(crate) repair: Option<Repair>,
-    pub(crate) throttle: Throttle,
+    pub(crate) write_pacing: WritePacing,
     pub(crate) timeouts: Timeouts,
 }
 
@@ -151,7 +151,7 @@ impl Raft {
             promise: None,
             peers: Peers::default(),
             timeouts: Timeouts::new(config.election_ticks),
-            throttle: Throttle::default(),
+            write_pacing: WritePacing::default(),
             preference: Preference::NEW,
             rng: Rng::new(config.seed),
             now: 0,
@@ -199,7 +199,7 @@ impl Raft {
             self.on_election_timeout();
         }
 
-        self.tick_throttle();
+        self.tick_write_pacing();
     }
 
     /// Advances the core's clock to `now`, in milliseconds. Ignores readings that go backwards.

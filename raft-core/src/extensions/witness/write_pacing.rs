@@ -22,7 +22,7 @@ const RETAINED_BYTES_MIN: u64 = 1_000_000;
 
 /// A token bucket for committed bytes, and the measurements that determine its rate.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
-pub(crate) struct Throttle {
+pub(crate) struct WritePacing {
     /// The commit index at the last tick.
     committed: Index,
     /// The average commit rate in bytes per second. A follower needs it once it is elected.
@@ -36,32 +36,32 @@ pub(crate) struct Throttle {
 impl Raft {
     /// Counts the commits since the last tick, and grants new credit. Without measurements of the
     /// links, commits are not paced.
-    pub(crate) fn tick_throttle(&mut self) {
+    pub(crate) fn tick_write_pacing(&mut self) {
         let core = &mut self.core;
-        let is_unmeasured = !core.peers.has_links() && core.throttle.is_new();
+        let is_unmeasured = !core.peers.has_links() && core.write_pacing.is_new();
         if core.configuration().witness.is_none() || is_unmeasured {
-            core.throttle = Throttle::default();
+            core.write_pacing = WritePacing::default();
             return;
         }
 
-        let mut throttle = core::mem::take(&mut core.throttle);
-        let committed_bytes = throttle.count_commits(core);
+        let mut pacing = core::mem::take(&mut core.write_pacing);
+        let committed_bytes = pacing.count_commits(core);
 
         let pace = match &mut self.role {
             Role::Leader(leader) if leader.has_active_witness() && core.has_committed_in_term() => {
                 // New credit may release the entries that are waiting.
                 leader.dirty |= core.log.committed() < core.log.last().index;
                 core.pause_disconnected_followers(leader);
-                throttle.measure(core, leader)
+                pacing.measure(core, leader)
             }
             _ => {
-                throttle.lagging.clear();
+                pacing.lagging.clear();
                 None
             }
         };
 
-        throttle.credit = pace.map(|pace| throttle.next_credit(core, pace, committed_bytes));
-        core.throttle = throttle;
+        pacing.credit = pace.map(|pace| pacing.next_credit(core, pace, committed_bytes));
+        core.write_pacing = pacing;
     }
 }
 
@@ -69,7 +69,7 @@ impl Core {
     /// Returns the last entry that may commit with the witness now, if commits are paced.
     pub(super) fn paced_index(&self) -> Option<Index> {
         bug!(WitnessCommitsUnpaced => return None);
-        let Throttle { committed, credit, .. } = self.throttle;
+        let WritePacing { committed, credit, .. } = self.write_pacing;
 
         // A negative credit must be paid back first.
         let Ok(credit) = u64::try_from(credit?) else { return Some(committed) };
@@ -93,7 +93,9 @@ impl Core {
     /// Whether a lagging voter that has installed a snapshot still needs the entries up to `index`,
     /// and those that are not in flight yet are smaller than another snapshot.
     pub(crate) fn catches_up_from_log(&self, progress: &Progress, index: Index) -> bool {
-        let Some(catch_up) = self.throttle.lagging.get(&progress.member.node) else { return false };
+        let Some(catch_up) = self.write_pacing.lagging.get(&progress.member.node) else {
+            return false;
+        };
         let needs_entries = (self.log.start().index..index).contains(&progress.matched);
         if catch_up.is_lost(self) || catch_up.snapshot_bytes() == 0 || !needs_entries {
             return false;
@@ -104,7 +106,7 @@ impl Core {
     }
 }
 
-impl Throttle {
+impl WritePacing {
     /// Whether no commit has been counted yet.
     fn is_new(&self) -> bool {
         self.committed == Index(0)
