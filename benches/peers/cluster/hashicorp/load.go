@@ -1,4 +1,4 @@
-// The closed-loop clients, which count and time their requests as ../src/load.rs does.
+// The closed-loop clients, which count and time their requests as benches/member/src/load.rs does.
 package main
 
 import (

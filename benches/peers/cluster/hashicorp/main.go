@@ -1,5 +1,5 @@
 // A benchmark member that embeds hashicorp/raft with its BoltDB store and its default settings. It
-// has the command line and the line protocol of the members in ../src/member.rs.
+// has the command line and the line protocol of the members in benches/member/src/member.rs.
 package main
 
 import (
