@@ -24,8 +24,6 @@ const POLL_DIVISOR: u32 = 4;
 const POLL_INTERVAL_MIN: Duration = Duration::from_millis(10);
 /// The time for which a free lock is left to each earlier waiter, which may have been killed.
 const TURN_TIMEOUT: Duration = Duration::from_secs(2);
-/// The most turns for which a free lock is left, because killed waiters would add up.
-const TURNS_MAX: usize = 3;
 /// The time after which a waiter confirms that its member reaches a quorum.
 const CONFIRMATION_INTERVAL: Duration = Duration::from_secs(5);
 /// The time for which an interrupted waiter awaits a response, which may grant it the lock.
@@ -183,7 +181,7 @@ impl<'a> Waiter<'a> {
             }
 
             // Once `--wait` is over, a free lock gets only one more turn to find its holder.
-            let turns = if self.has_time() { ahead.len().min(TURNS_MAX) } else { 1 };
+            let turns = if self.has_time() { ahead.len() } else { 1 };
             if now() >= moved_at + TURN_TIMEOUT * u32::try_from(turns)? {
                 ahead.truncate(turns);
                 return Ok(Turn::Own { missed: ahead });
