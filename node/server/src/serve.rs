@@ -316,8 +316,8 @@ fn data_dir_hint(error: &io::Error) -> &'static str {
 
     match error.kind() {
         ErrorKind::PermissionDenied => {
-            "; give the user that runs holm write permission for the directory and its files, as \
-             `holm install /etc/holm/NAME` does"
+            "; give the user that runs holm write permission for the directory and its files \
+             (chown -R USER DIRECTORY)"
         }
         ErrorKind::ReadOnlyFilesystem => {
             "; mount that file system read-write, or choose another data_dir"

@@ -67,13 +67,14 @@ fn overridden_staged_backup_refuses_start() {
     let (cluster, mut check) = member_with_state_directory();
     fs::rename(cluster.data_of(1), cluster.path("state")).unwrap();
     cluster.holm(1, "restore file --stage --config node1/holm.toml").ok();
+    fs::create_dir_all(cluster.path("state.old/earlier")).unwrap();
 
     let error = check.fails(2, "node1/data holds a staged backup").stderr;
 
     // The hint's command makes the member start from the backup.
     command("sh", "-ec").arg(error.split('`').nth(1).unwrap()).ok();
     assert_contains(&check.ok(), "it has no log yet");
-    assert!(cluster.path("state.old").exists() && !cluster.data_of(1).exists());
+    assert!(cluster.path("state.old2").exists() && !cluster.data_of(1).exists());
 }
 
 #[test]

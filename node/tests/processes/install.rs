@@ -184,6 +184,16 @@ fn installed_member_is_not_offered_a_second_installation() {
 }
 
 #[test]
+fn configuration_that_was_moved_aside_is_installed_anew() {
+    let cluster = used_member();
+    install(&cluster, "node1").ok();
+
+    move_file(&cluster, "root/etc/holm/node1", "root/etc/holm/node1.bak");
+    install(&cluster, "node1").ok();
+    assert_serves_data(&cluster, INSTALLED);
+}
+
+#[test]
 fn failed_move_is_undone() {
     let cluster = used_member();
     symlink("nowhere", cluster.path("node1/data/unreadable")).unwrap();

@@ -176,7 +176,9 @@ fn move_command(from: &Path, to: &Path) -> Option<String> {
         return Some(format!("mv -T {source} {target}"));
     }
 
-    let aside = quote(format!("{}.old", absolute_name(to).trim_end_matches('/')))?;
+    let old = format!("{}.old", absolute_name(to).trim_end_matches('/'));
+    let mut names = [old.clone()].into_iter().chain((2..).map(|number| format!("{old}{number}")));
+    let aside = quote(names.find(|name| Path::new(name).symlink_metadata().is_err())?)?;
     Some(format!("mv -T {target} {aside} && mv -T {source} {target}"))
 }
 

@@ -202,7 +202,16 @@ impl<'a> Files<'a> {
 
         let own = identity(&self.layout.source)?;
         let installed = disk::list(parent_directory(&self.layout.target)).ok()?;
-        installed.into_iter().find(|directory| identity(directory).as_ref() == Some(&own))
+        let mut twins = installed.into_iter().filter(|path| identity(path).as_ref() == Some(&own));
+
+        // A copy that was moved aside has the data that this installation gets, so none is empty.
+        let is_old_copy = |directory: &Path| {
+            let settings = read_settings(&directory.join(CONFIG), directory);
+            let data_dir = settings.ok().and_then(|settings| settings.data_dir);
+            directory != self.layout.target
+                && data_dir.is_some_and(|path| disk::is_same(&path, &self.layout.state))
+        };
+        twins.find(|directory| !is_old_copy(directory))
     }
 
     /// Writes the copies that don't exist yet.
