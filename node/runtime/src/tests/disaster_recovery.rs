@@ -1,7 +1,7 @@
 //! Tests of disaster recovery: restoring a new cluster from a backup, and continuing with one
 //! member after the loss of a quorum until wiped members are readmitted.
 
-use crate::members::{Change, MembershipError};
+use crate::members::{Change, MemberRole, MembershipError, Promotion};
 use crate::testing::{Cluster, Counter, Medium, is_connected, wait_for_status, wait_until};
 use crate::{Backup, Consistency, Error, ReadOptions, RecoverError, RestoreError, restore};
 
@@ -103,15 +103,36 @@ async fn recovery_promotes_witness_last_and_accepts_manual_promotions() {
     wait_for_status(&cluster[3], |status| status.formed).await;
     tokio::time::sleep(crate::testing::TIMEOUT).await;
     let witness = cluster[1].members().await.unwrap().members.pop().unwrap();
-    assert_eq!(witness.standing, crate::members::MemberRole::Joining);
+    assert_eq!(witness.standing, MemberRole::Joining);
+    let refusal = cluster[1].change_members(Change::Promote { node: 3 }, None).await.unwrap_err();
+    assert!(refusal.to_string().contains("data voters"), "{refusal}");
 
     crate::testing::readmit(&cluster[1], 2).await;
-    let is_voter =
-        |member: &crate::members::Member| member.standing == crate::members::MemberRole::Voter;
+    let is_voter = |member: &crate::members::Member| member.standing == MemberRole::Voter;
     wait_until(async || cluster[1].members().await.unwrap().members.iter().all(is_voter)).await;
 
     let index = cluster[1].members().await.unwrap().index;
     for step in [Change::Promote { node: 2 }, Change::Promote { node: 3 }] {
         assert_eq!(cluster[1].change_members(step, None).await, Ok(crate::Index(index)));
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn member_in_memory_stays_a_learner_if_the_second_disk_is_removed() {
+    let mut cluster = Cluster::<Counter>::start(2).await;
+    let new = cluster.open_new(3, Medium::Memory).await;
+    let add = Change::Add { new, votes: Promotion::OnceCaughtUp };
+    cluster[1].change_members(add, None).await.unwrap();
+    cluster[3].read(|_| ()).await.unwrap();
+
+    cluster.stop(1..=3).await;
+    cluster.plan_recovery(1, &[1, 2, 3]).await.unwrap().execute().await.unwrap();
+    cluster.open(1).await;
+    cluster.open(3).await;
+    wait_for_status(&cluster[3], |status| status.formed).await;
+
+    cluster[1].change_members(Change::Remove { node: 2 }, None).await.unwrap();
+    let members = cluster[1].members().await.unwrap().members;
+    let roles: Vec<_> = members.iter().map(|member| member.standing).collect();
+    assert_eq!(roles, [MemberRole::Voter, MemberRole::Learner]);
 }

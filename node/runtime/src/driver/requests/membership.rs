@@ -248,22 +248,36 @@ pub(crate) fn readmit_restarted_members(cx: &mut Context) {
 /// another disk is on its way, as after a recovery. Their restart would cost the quorum.
 pub(crate) fn postpone_diskless_promotions(cx: &mut Context) {
     let current = cx.raft.configuration();
-    let with_role = |wanted: MemberRole| {
-        current.members().filter(move |(_, role)| *role == wanted).map(|(member, _)| member)
-    };
-    if with_role(MemberRole::Joining).next().is_none() {
-        return;
+    if current.members().any(|(_, role)| *role == MemberRole::Joining) {
+        let postponed = awaiting_disk(current).iter().map(|member| member.id.node).collect();
+        cx.raft.step(Input::PostponePromotions(postponed));
     }
+}
 
+/// Returns the joining members without a disk, if only one voter has one and another is joining.
+fn awaiting_disk(configuration: &Configuration) -> Vec<&raft::Member> {
     let has_disk = |member: &&raft::Member| {
         MemberInfo::decode(&member.info).is_ok_and(|info| info.stores_writes())
     };
-    let awaits_disk = current.voters().filter(has_disk).count() == 1
-        && with_role(MemberRole::Joining).any(|member| has_disk(&member));
+    let joining = configuration.members().filter(|(_, role)| *role == MemberRole::Joining);
+    let (on_disk, diskless): (Vec<_>, _) = joining.map(|(member, _)| member).partition(has_disk);
 
-    let postponed = with_role(MemberRole::Joining).filter(|it| awaits_disk && !has_disk(it));
-    let postponed = postponed.map(|member| member.id.node).collect();
-    cx.raft.step(Input::PostponePromotions(postponed));
+    let awaits_disk = !on_disk.is_empty() && configuration.voters().filter(has_disk).count() == 1;
+    if awaits_disk { diskless } else { Vec::new() }
+}
+
+/// Returns steps that make learners of the members that await a second disk, if `steps` take that
+/// disk away.
+fn diskless_demotions(change: &Change, current: &Configuration, steps: &[Step]) -> Vec<Step> {
+    let (Change::Remove { .. } | Change::Demote { .. }) = change else { return Vec::new() };
+    let Ok(next) = current.change(steps, Leave::Automatic) else { return Vec::new() };
+    if !awaiting_disk(&next).is_empty() {
+        return Vec::new();
+    }
+
+    let mut members = awaiting_disk(current);
+    members.retain(|member| next.role(member.id) == Some(MemberRole::Joining));
+    members.into_iter().cloned().map(Step::Learner).collect()
 }
 
 /// Starts a leadership transfer to the voter `to`, or to the preferred up-to-date voter if
@@ -348,6 +362,7 @@ fn plan_change(
     if let Some(demotion) = witness_demotion(cx, change, current, &steps) {
         steps.push(demotion);
     }
+    steps.extend(diskless_demotions(change, current, &steps));
 
     // The safety checks need the configuration that the change would produce.
     let (next, plan) = match (change, &steps[..]) {
@@ -429,6 +444,11 @@ fn change_steps(
         }
         Change::Promote { .. } => match (existing()?, role(existing()?)) {
             (_, MemberRole::Voter) => return Err(no_change(MemberRole::Voter)),
+            // The core would count a joining data member, which may never return from a recovery.
+            (member, _) if current.is_witness(member.id) && current.data_voters().count() < 2 => {
+                let why = ChangeError::TooFewDataVoters.to_string();
+                return Err(Refusal::Contradiction { why });
+            }
             (member, _) => Step::Voter(member.clone()),
         },
         Change::Demote { .. } => match (existing()?, role(existing()?)) {
