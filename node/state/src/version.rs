@@ -84,7 +84,7 @@ pub fn with_version<T>(version: u32, work: impl FnOnce() -> T) -> T {
 }
 
 /// Runs `work`, and also returns the highest version of the fields that it has met, or 0.
-pub(crate) fn with_highest_version<T>(work: impl FnOnce() -> T) -> (T, u32) {
+pub fn with_highest_version<T>(work: impl FnOnce() -> T) -> (T, u32) {
     let outer = HIGHEST_VERSION.replace(0);
     let result = work();
 

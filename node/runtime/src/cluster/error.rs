@@ -278,7 +278,7 @@ impl Error {
             ),
             Self::ReplyLost => ErrorMessage::new(
                 "the command has already taken effect, but its reply could not be stored",
-                "read the state",
+                "read the state; if the reply's type is the cause, the member's log names the field",
             ),
             Self::SessionExpired => ErrorMessage::new(
                 "the client's session has expired",
@@ -355,7 +355,10 @@ fn not_upgraded(needed: u32, version: u32, node: u64, type_name: Option<&str>) -
             "version {needed} is needed, but the cluster has version {version}, and member {node} \
              has not agreed to raise it{subject}"
         ),
-        "start or upgrade that member, or call `Node::raise_version` if it upgrades manually",
+        format!(
+            "start that member with a build whose `STATE_VERSION` is {needed} or higher, or call \
+             `Node::raise_version` if it upgrades manually"
+        ),
     )
 }
 

@@ -95,6 +95,9 @@ impl Startup {
             Phase::Joining if has_joined || is_formed => {
                 tracing::info!(node, %incarnation, "waiting to be added to the cluster")
             }
+            Phase::Listening | Phase::Forming if has_joined => {
+                tracing::info!(node, "waiting for the cluster that has admitted this member")
+            }
             Phase::Joining => tracing::info!(
                 node,
                 %incarnation,

@@ -3,6 +3,7 @@
 //! time, so it does not change a test's course.
 
 use crate::state::replica::Observer;
+use crate::state::replica::frozen::restore_and_copy;
 use crate::state::system::SharedState;
 use holm_raft_core::Index;
 use holm_state::codec::Expected;
@@ -17,6 +18,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 const BYTES_PER_ENTRY: usize = 1024;
 /// Until a member has hashed this much, it skips no entry, because a short test has only a few.
 const INITIAL_BYTES: usize = 256 << 10;
+/// Until a member has copied this much, it also copies its state at the entries that it skips.
+const COPIED_BYTES_MAX: usize = 16 << 20;
 
 /// Panics when it is dropped, if states have differed or a snapshot was incomplete.
 #[derive(Default)]
@@ -31,6 +34,8 @@ struct Findings {
     /// A test that verifies the states judges them itself, and may expect a difference.
     was_verified: bool,
     snapshot_error: Option<String>,
+    /// The check of the newest snapshot that each member has skipped.
+    unchecked: BTreeMap<u64, Box<dyn FnOnce() -> Result<Summary, String> + Send>>,
 }
 
 impl Comparison {
@@ -46,27 +51,40 @@ impl Comparison {
         let findings = Arc::clone(&self.0);
         let mut stride = 1;
         let mut total_bytes = 0;
+        let mut copied_bytes = 0;
         move |system| {
             Box::new(move |state, index| {
                 lock(&findings).was_verified |= system.views.was_verified.load(Ordering::Relaxed);
-                let is_due = total_bytes < INITIAL_BYTES || index.0.is_multiple_of(stride);
-                if !is_due || lock(&findings).is_finished() {
+                let is_due = total_bytes < INITIAL_BYTES || index.0.is_multiple_of(stride as u64);
+                if lock(&findings).is_finished() || (!is_due && copied_bytes > COPIED_BYTES_MAX) {
                     return;
                 }
 
-                match check_snapshot(state, system.version()) {
+                let snapshot = state.snapshot();
+                let version = system.version();
+                let check = move || {
+                    check_snapshot::<S>(snapshot, version).map_err(|reason| {
+                        format!("a snapshot of member {id} after entry {index} fails: {reason}")
+                    })
+                };
+
+                // A copy is much cheaper than its check, and the last command must not escape that.
+                if !is_due {
+                    copied_bytes += stride * BYTES_PER_ENTRY;
+                    lock(&findings).unchecked.insert(id, Box::new(check));
+                    return;
+                }
+
+                match check() {
                     Ok(Summary { hash, bytes }) => {
                         // With powers of two, members whose strides differ still share indexes.
-                        stride = (bytes / BYTES_PER_ENTRY).next_power_of_two() as u64;
+                        stride = (bytes / BYTES_PER_ENTRY).next_power_of_two();
                         total_bytes += bytes;
                         if let Some(hash) = hash {
                             lock(&findings).record(id, index, hash);
                         }
                     }
-                    Err(reason) => {
-                        let subject = format!("a snapshot of member {id} after entry {index}");
-                        lock(&findings).snapshot_error = Some(format!("{subject} fails: {reason}"));
-                    }
+                    Err(error) => lock(&findings).snapshot_error = Some(error),
                 }
             })
         }
@@ -75,7 +93,7 @@ impl Comparison {
 
 impl Drop for Comparison {
     fn drop(&mut self) {
-        let findings = lock(&self.0);
+        let mut findings = lock(&self.0);
         if findings.is_disabled || std::thread::panicking() {
             return;
         }
@@ -86,7 +104,10 @@ impl Drop for Comparison {
                  `ClusterBuilder::allow_divergence`"
             );
         }
-        if let Some(error) = &findings.snapshot_error {
+
+        let mut unchecked = std::mem::take(&mut findings.unchecked).into_values();
+        let error = findings.snapshot_error.clone();
+        if let Some(error) = error.or_else(|| unchecked.find_map(|check| check().err())) {
             panic!("{error} (`ClusterBuilder::allow_divergence` turns this check off)");
         }
     }
@@ -119,14 +140,13 @@ struct Summary {
     bytes: usize,
 }
 
-/// Takes a snapshot for the cluster's `version`, and checks that it restores the running state.
-fn check_snapshot<S: StateMachine>(state: &S, version: u32) -> Result<Summary, String> {
-    let snapshot = state.snapshot();
+/// Checks that `snapshot`, encoded for the cluster's `version`, restores the state that it is of.
+fn check_snapshot<S: StateMachine>(snapshot: S::Snapshot, version: u32) -> Result<Summary, String> {
     let expected = Expected::new(&snapshot, version, S::STATE_VERSION);
-    let (copy, bytes) = expected.round_trip(&snapshot)?;
+    let (copy, bytes) = expected.round_trip(&snapshot, restore_and_copy::<S>)?;
 
     // The hashes decide, because `hash_state` may exclude parts that are allowed to differ.
-    let restored = S::restore(copy).snapshot();
+    let restored = restore_and_copy::<S>(copy);
     let field = expected.name_difference(&restored);
     let hash = hash_of::<S>(snapshot, version);
     let restored_hash = hash_of::<S>(restored, version);

@@ -226,6 +226,7 @@ struct Limits {
     soft: u8,
     #[serde(with = "crate::Since::<1>")]
     hard: u8,
+    padding: String,
 }
 
 /// Its `restore` forgets one limit, and its version lacks the other.
@@ -235,7 +236,7 @@ impl crate::StateMachine for Limits {
     type Snapshot = Self;
 
     fn apply(&mut self, (soft, hard): (u8, u8)) {
-        *self = Self { soft, hard };
+        *self = Self { soft, hard, padding: "x".repeat(100_000) };
     }
 
     fn snapshot(&self) -> Self {
@@ -247,10 +248,14 @@ impl crate::StateMachine for Limits {
     }
 }
 
-/// Sets the limits after a verification, which must not end the check of snapshots.
+/// Sets the limits with the last command. Neither a verification nor the size of the state must
+/// prevent the check of that snapshot.
 async fn set_limits(soft: u8, hard: u8) {
     let cluster = Cluster::start(1, Limits::default).await;
     assert!(cluster.node(1).verify().await.unwrap().all_match());
+    for _ in 0..4 {
+        cluster.node(1).propose((0, 0)).await.unwrap();
+    }
     cluster.node(1).propose((soft, hard)).await.unwrap();
 }
 

@@ -3,7 +3,7 @@
 
 use crate::health::diagnosis::{ProblemCode, Verdict};
 use crate::session::SessionOptions;
-use crate::testing::{Cluster, wait_until};
+use crate::testing::{Cluster, wait_for_status, wait_until};
 use crate::{Error, OpenError, ProposeOptions, StateMachine};
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
@@ -175,4 +175,92 @@ async fn failing_snapshot_is_a_problem_until_one_succeeds() {
     sleep(Duration::from_secs(62)).await;
     assert_eq!(node.diagnose().await.problems, []);
     assert_eq!(cluster.leader().await, leader);
+}
+
+/// Its command sets a field of version 1, also in the build that has forgotten to declare it.
+#[derive(Clone, Default, Serialize, Deserialize)]
+struct Quota<const VERSION: u32> {
+    #[serde(with = "crate::Since::<1>")]
+    limit: u64,
+}
+
+impl<const VERSION: u32> StateMachine for Quota<VERSION> {
+    type Command = u64;
+    type Reply = ();
+    type Snapshot = Self;
+    const STATE_VERSION: u32 = VERSION;
+
+    fn apply(&mut self, limit: u64) {
+        self.limit = limit;
+    }
+
+    fn snapshot(&self) -> Self {
+        self.clone()
+    }
+
+    fn restore(snapshot: Self) -> Self {
+        snapshot
+    }
+
+    fn is_always_readable() -> bool {
+        true
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn raising_a_forgotten_version_keeps_the_field() {
+    let cluster = Cluster::<Quota<0>>::start(1).await;
+    cluster[1].propose(500).await.unwrap();
+    let error = cluster[1].snapshot().await.unwrap_err();
+    assert!(error.to_string().contains("raise `STATE_VERSION` to 1"), "{error}");
+    cluster.stop([1]).await;
+
+    // The corrected build takes the overdue snapshot before the upgrade.
+    let open = async || {
+        let builder = cluster.builder(1).upgrade_automatically(false);
+        builder.open(Quota::<1>::default()).await.unwrap()
+    };
+    let node = open().await;
+    node.read(|_| ()).await.unwrap();
+    let partial = node.snapshot().await.unwrap().index;
+    node.raise_version(1).await.unwrap();
+    wait_for_status(&node, |status| status.snapshot > partial).await;
+
+    node.shutdown().await;
+    assert_eq!(open().await.read(|quota| quota.limit).await, Ok(500));
+}
+
+/// Its decoder skips a field, which `restore` computes again.
+#[derive(Clone, Default, Serialize, Deserialize)]
+struct Sum {
+    terms: Vec<u64>,
+    #[serde(skip_deserializing)]
+    total: u64,
+}
+
+impl StateMachine for Sum {
+    type Command = u64;
+    type Reply = ();
+    type Snapshot = Self;
+
+    fn apply(&mut self, term: u64) {
+        self.terms.push(term);
+        self.total += term;
+    }
+
+    fn snapshot(&self) -> Self {
+        self.clone()
+    }
+
+    fn restore(snapshot: Self) -> Self {
+        Self { total: snapshot.terms.iter().sum(), ..snapshot }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn field_that_restore_computes_survives() {
+    let mut cluster = crate::testing::public::Cluster::start(1, Sum::default).await;
+    cluster.node(1).propose(5).await.unwrap();
+    cluster.node(1).snapshot().await.unwrap();
+    assert_eq!(cluster.restart(1).await.read(|sum| sum.total).await, Ok(5));
 }

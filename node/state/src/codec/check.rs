@@ -15,6 +15,8 @@ use postcard::ser_flavors::Flavor;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use std::any::type_name;
+use std::convert::identity;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 
 /// The number of further copies that must confirm a difference. A `Serialize` that compresses a
 /// hash map with two entries repeats its output in every second copy.
@@ -39,7 +41,7 @@ pub(crate) fn check_command<T: Serialize + DeserializeOwned>(
 
     // The command has all its fields, but no snapshot of this build could keep a later one.
     if highest > supported {
-        Expected::new(command, supported, supported).round_trip(command)?;
+        Expected::new(command, supported, supported).round_trip(command, identity)?;
     }
     Ok(())
 }
@@ -79,7 +81,7 @@ fn check_encoding<T: Serialize + DeserializeOwned>(
     }
 
     let expected = Expected { is_strict: version > 0, ..Expected::of(value, FieldSet::current()) };
-    expected.compare(bytes.len() as u64, || expected.decode::<T>(bytes)).map(drop)
+    expected.compare(bytes.len() as u64, &|| expected.decode::<T>(bytes)).map(drop)
 }
 
 /// What a decoded copy of a value must look like. It is small, so the value can be dropped.
@@ -104,13 +106,15 @@ impl Expected {
         Self { digests, fields, highest_version, is_strict: fields.version > 0 }
     }
 
-    /// Encodes, decodes and checks the described `value`. Returns the copy and the encoded size.
+    /// Encodes, decodes and [checks](Self::compare_restored) the described `value`. Returns the
+    /// copy and the encoded size.
     pub fn round_trip<T: Serialize + DeserializeOwned>(
         &self,
         value: &T,
+        restore: fn(T) -> T,
     ) -> Result<(T, usize), String> {
         let bytes = with_version(self.fields.version, || encode(value, Vec::new()))?;
-        let copy = self.compare(bytes.len() as u64, || self.decode(&bytes))?;
+        let copy = self.compare_restored(bytes.len() as u64, || self.decode(&bytes), restore)?;
         Ok((copy, bytes.len()))
     }
 
@@ -132,12 +136,26 @@ impl Expected {
         })
     }
 
-    /// Returns a copy from `decode`, unless it is certainly another value. Each call of `decode`
-    /// must decode the same `length` bytes. Only one copy exists at a time.
-    pub fn compare<T: Serialize>(
+    /// Like `compare`, but also accepts a copy that `restore` turns into the described value.
+    pub fn compare_restored<T: Serialize>(
         &self,
         length: u64,
         decode: impl Fn() -> Result<T, String>,
+        restore: fn(T) -> T,
+    ) -> Result<T, String> {
+        self.compare(length, &decode).or_else(|error| {
+            // The copy is known to be altered, so `restore` may panic on it.
+            let compare = AssertUnwindSafe(|| self.compare(length, &|| decode().map(restore)));
+            catch_unwind(compare).ok().and_then(Result::ok).ok_or(error)
+        })
+    }
+
+    /// Returns a copy from `decode`, unless it is certainly another value. Each call of `decode`
+    /// must decode the same `length` bytes. Only one copy exists at a time.
+    fn compare<T: Serialize>(
+        &self,
+        length: u64,
+        decode: &dyn Fn() -> Result<T, String>,
     ) -> Result<T, String> {
         let mut copy = decode()?;
         let first = self.digests_of(&copy);

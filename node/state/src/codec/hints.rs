@@ -12,6 +12,9 @@ const REMEDY: &str =
 const MISREADING_CAUSES: &str = "serde's `skip_serializing`, `skip_deserializing` or \
     `skip_serializing_if`, `skip` on a variant, or a `Deserialize` of your own";
 
+const ALTERATION_HINT: &str = ". If the `Deserialize` normalizes, do that first. Floats in JSON \
+    text need serde_json's feature `float_roundtrip`";
+
 pub(super) fn unencodable<T: Serialize>(value: &T, error: &postcard::Error) -> String {
     let name = type_name::<T>();
     let cause = match error {
@@ -46,7 +49,8 @@ pub(super) fn undecodable(
 
 pub(super) fn altered(name: &str, field: Option<Field>, omitted: Option<Field>) -> String {
     let hint = omitted.map_or_else(|| blame(field, MISREADING_CAUSES), blame_omission);
-    format!("{name} can't be decoded as the same value; {hint}")
+    let more = if omitted.is_some() { "" } else { ALTERATION_HINT };
+    format!("{name} can't be decoded as the same value; {hint}{more}")
 }
 
 pub(super) fn undeclared_version(name: &str, field: Option<Field>, version: u32) -> String {
@@ -58,7 +62,9 @@ pub(super) fn undeclared_version(name: &str, field: Option<Field>, version: u32)
 }
 
 pub(super) fn leftover(name: &str) -> String {
-    format!("{name} decodes fewer bytes than it encodes; fix its `Deserialize`")
+    format!(
+        "{name} decodes fewer bytes than it encodes; fix its `Deserialize`, or use serde's `skip` instead of `skip_deserializing`"
+    )
 }
 
 fn blame(field: Option<Field>, cause: &str) -> String {

@@ -307,7 +307,7 @@ impl Lifecycle {
 
         Err(Stop::Refused(format!(
             "cluster {} was formed already, according to member {peer}, and this storage is not \
-             part of it; {WAIT_HINT}, and add this member to the cluster",
+             part of it; {WAIT_HINT}, and add this member to the cluster, or readmit it",
             setup.cluster
         )))
     }

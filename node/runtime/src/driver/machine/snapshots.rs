@@ -65,6 +65,8 @@ pub(crate) struct SnapshotManager {
     retry_at: u64,
     /// The number of failed snapshots since the last successful one.
     failures: u32,
+    /// The state version of this process's last snapshot, if that omitted the fields of later ones.
+    partial_version: Option<u32>,
     /// Why snapshots keep failing, and the remedy.
     pub(crate) problem: Option<String>,
     /// Chunks from the leader that wait to be written. The Raft core bounds their number.
@@ -171,6 +173,7 @@ impl SnapshotManager {
             save_state: SaveState::Idle,
             retry_at: 0,
             failures: 0,
+            partial_version: None,
             problem: None,
             incoming: Vec::new(),
             store: StoreJob::Idle,
@@ -346,6 +349,8 @@ impl SnapshotManager {
 
         let meta = self.meta_at(cx, log, last)?;
         self.save_state = SaveState::Busy(meta.last, bytes);
+        self.partial_version = Some(cx.system.version())
+            .filter(|version| !self.has_database && *version < cx.capabilities.own.version);
         // The applier responds with a point-in-time copy of the state, which is then saved.
         applier.freeze(meta);
         Ok(())
@@ -382,7 +387,12 @@ impl SnapshotManager {
             has_grown_enough || replaces_corrupt || replaces_transfer || self.retains_image;
 
         // Only a successful snapshot ends a problem, even if the failed one was merely requested.
-        let needs_later_snapshot = needs_later_snapshot || self.problem.is_some();
+        let has_problem = self.problem.is_some();
+
+        // A field that was set before its version exists only in memory until the next snapshot.
+        let is_outdated = self.partial_version.is_some_and(|version| version < cx.system.version());
+
+        let needs_later_snapshot = needs_later_snapshot || has_problem || is_outdated;
         let is_needed = (new_entries > 0 && needs_later_snapshot) || self.newest_has_image();
 
         let is_backing_off = !cx.schedule.has_reached(self.retry_at);

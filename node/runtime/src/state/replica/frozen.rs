@@ -10,7 +10,7 @@ use holm_state::codec::Expected;
 use holm_state::compression::Compressor;
 use holm_state::extension::Extension;
 use holm_state::machine::StateMachine;
-use holm_state::version::with_version;
+use holm_state::version::{with_highest_version, with_version};
 use holm_state::{codec, compression};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -36,6 +36,8 @@ pub(crate) struct Frozen<T> {
     is_always_readable: bool,
     /// [`StateMachine::STATE_VERSION`].
     supported_version: u32,
+    /// [`restore_and_copy`] for the state machine.
+    restore: fn(T) -> T,
     version: u8,
 }
 
@@ -83,8 +85,14 @@ impl<T: Serialize + DeserializeOwned + Send + 'static> Frozen<T> {
             CountingWriter::new(if needs_check { u64::MAX } else { buffer_bytes_max });
 
         // Write 0 as the uncompressed length, which is known only at the end.
-        let (state_start, length) =
-            self.write(0, &mut Cancellable(&mut counter, control)).map_err(to_error)?;
+        let (written, highest_version) =
+            with_highest_version(|| self.write(0, &mut Cancellable(&mut counter, control)));
+        let (state_start, length) = written.map_err(to_error)?;
+
+        // No test of the application's own shows that Holm omits a field above its version.
+        if !needs_check && highest_version > self.supported_version {
+            self.expected().round_trip(&self.state, self.restore).map_err(to_error)?;
+        }
 
         // The counter has discarded its buffer if the size limit was exceeded.
         let Some(mut bytes) = counter.buffer else {
@@ -103,10 +111,11 @@ impl<T: Serialize + DeserializeOwned + Send + 'static> Frozen<T> {
     /// Checks that the `compressed` body of a snapshot decodes as this state. The uncompressed body
     /// has `length` bytes, and the state machine starts at `state_start`.
     fn check(self, compressed: &[u8], state_start: u64, length: u64) -> Result<(), String> {
-        // The check decodes another copy of the state. Drop this copy, so that at most two are in
-        // memory.
+        // The check decodes another copy of the state. Drop this copy, so that usually only two
+        // are in memory.
         let version = self.own.system.version;
-        let expected = Expected::new(&self.state, version, self.supported_version);
+        let expected = self.expected();
+        let restore = self.restore;
         drop(self);
 
         let to_message = |error: io::Error| error.to_string();
@@ -127,7 +136,13 @@ impl<T: Serialize + DeserializeOwned + Send + 'static> Frozen<T> {
                 expected.decode(&bytes)
             })
         };
-        expected.compare(length, || stream_copy()?.map_or_else(buffer_copy, Ok)).map(drop)
+
+        let decode = || stream_copy()?.map_or_else(buffer_copy, Ok);
+        expected.compare_restored(length, decode, restore).map(drop)
+    }
+
+    fn expected(&self) -> Expected {
+        Expected::new(&self.state, self.own.system.version, self.supported_version)
     }
 
     /// Writes the header, with `length` as the uncompressed length, and the compressed state.
@@ -148,6 +163,11 @@ impl<T: Serialize + DeserializeOwned + Send + 'static> Frozen<T> {
     }
 }
 
+/// Returns the snapshot of a member that has just loaded `snapshot`.
+pub(crate) fn restore_and_copy<S: StateMachine>(snapshot: S::Snapshot) -> S::Snapshot {
+    S::restore(snapshot).snapshot()
+}
+
 /// Returns the uncompressed size of an encoded snapshot, as stored in its header.
 pub(crate) fn uncompressed_bytes(frozen: &[u8]) -> u64 {
     let length = frozen.get(1..HEADER_BYTES).and_then(|bytes| bytes.try_into().ok());
@@ -165,7 +185,15 @@ impl<S: StateMachine> Replica<S> {
         let is_upgraded = self.required_extension() > Extension::Couriers as u8;
         let version = if is_upgraded { VERSION_UPGRADED } else { VERSION };
         let is_always_readable = S::is_always_readable();
-        Frozen { own, state, is_always_readable, supported_version: S::STATE_VERSION, version }
+        let restore = restore_and_copy::<S>;
+        Frozen {
+            own,
+            state,
+            is_always_readable,
+            supported_version: S::STATE_VERSION,
+            restore,
+            version,
+        }
     }
 
     pub(super) fn own_state(&self) -> OwnState {

@@ -47,7 +47,9 @@ fn specific(error: &Error) -> Option<Problem> {
         Error::TooLarge { bytes, limit, .. } => Problem::too_large(error.detail(), "send less")
             .with_field("bytes", *bytes)
             .with_field("bytes_max", *limit),
-        Error::Encode(_) => Problem::bad_request(error.detail(), "change the command's type"),
+        Error::Encode(_) => {
+            Problem::bad_request(error.detail(), "correct the program as the detail says")
+        }
         Error::ReplyLost => reply_lost("it is no longer stored"),
         _ => return None,
     })

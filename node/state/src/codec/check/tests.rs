@@ -174,7 +174,7 @@ fn assert_exact<T: Debug + PartialEq + Serialize + DeserializeOwned>(value: &T) 
     assert_eq!(reply.is_ok(), survives, "{value:?} became {copy:?}: {reply:?}");
 
     let has_leftover = encode(value, Vec::new()).is_ok_and(|bytes| decode::<T>(&bytes).is_err());
-    let snapshot = Expected::new(value, 1, 1).round_trip(value);
+    let snapshot = Expected::new(value, 1, 1).round_trip(value, identity);
     assert_eq!(snapshot.is_ok(), survives && !has_leftover, "{value:?}: {snapshot:?}");
 }
 
@@ -272,7 +272,7 @@ fn error_names_type_field_and_remedy() {
 fn snapshot_omits_only_default_or_declared_fields() {
     let save = |limit, version, supported| {
         let account = Account { name: 1, limit };
-        let saved = Expected::new(&account, version, supported).round_trip(&account);
+        let saved = Expected::new(&account, version, supported).round_trip(&account, identity);
         saved.map(|(copy, _)| copy.limit)
     };
 
