@@ -61,3 +61,28 @@ async fn own_metrics_route_has_the_problems() {
     cluster.kill(2);
     assert_eq!(problems().await, ["no_quorum", "unreachable", "unreachable"]);
 }
+
+#[tokio::test(start_paused = true)]
+async fn stopped_member_calls_its_cluster_unavailable() {
+    let cluster = Cluster::start(3, Store::default).await;
+    let node = cluster.node(cluster.leader().await % 3 + 1);
+    node.shutdown().await;
+    assert!(holm::admin::metrics(&node).contains("holm_verdict{verdict=\"unavailable\"} 1"));
+}
+
+#[tokio::test]
+async fn service_fails_after_a_shutdown_only_by_its_own_error() {
+    let cluster = holm_runtime::testing::Cluster::<Store>::start(1).await;
+    let node = &cluster[1];
+    let admin = Admin::from_toml("http = '127.0.0.1:0'").unwrap();
+
+    let service = async |stopping: Stopping| {
+        node.shutdown().await;
+        stopping.await;
+        Ok(node.read(|_| ()).await?)
+    };
+    admin.run(node, service).await.unwrap();
+
+    let error = admin.run(node, async |_| Err("the flush has failed".into())).await.unwrap_err();
+    assert_eq!(error.to_string(), "the flush has failed");
+}

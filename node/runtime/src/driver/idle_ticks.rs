@@ -121,6 +121,7 @@ impl Driver {
             || self.requests.has_reads()
             || self.cx.problem.is_some()
             || self.cx.is_stopping()
+            || self.cx.system.has_unsaved_expiry()
     }
 
     fn stay_active(&self, duration: Duration) {

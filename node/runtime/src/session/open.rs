@@ -6,6 +6,7 @@ use super::seal::{SessionShared, TokenOrigin};
 use super::token::{SubjectStamp, Token};
 use crate::StateMachine;
 use crate::config::metrics::CredentialKind;
+use crate::driver::DriverRequest;
 use crate::handle::Node;
 use crate::state::system::epochs::Subject;
 use crate::state::system::expired_tokens::DatedToken;
@@ -14,6 +15,7 @@ use serde::de::DeserializeOwned;
 use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use tokio::sync::oneshot;
 
 /// Decrypts and validates session tokens. Created by [`Sessions::opener`](super::Sessions::opener).
 /// Clones share their state.
@@ -178,7 +180,16 @@ impl<S: StateMachine> Opener<S> {
         }
 
         let dated = DatedToken { issued: metadata.issued, expires: metadata.expires(), id };
-        let left_ms = shared.system.check_expiry(dated).ok_or(OpenFailure::Invalid)?;
+        let Some(left_ms) = shared.system.check_expiry(dated) else {
+            // The driver saves the refusal, but that of a test cluster may sleep for a minute.
+            if shared.system.has_unsaved_expiry() {
+                let _ = self
+                    .node
+                    .handle
+                    .send_request(DriverRequest::RefreshStatus(oneshot::channel().0));
+            }
+            return Err(OpenFailure::Invalid);
+        };
         Ok(Opened { state, left_ms, origin: TokenOrigin { key: number, metadata }, key_use })
     }
 

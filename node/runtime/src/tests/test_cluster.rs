@@ -1,6 +1,7 @@
 //! Tests of `holm::testing`, the test cluster for applications.
 
 use crate::Error;
+use crate::session::SessionOptions;
 use crate::testing::Counter;
 use crate::testing::public::Cluster;
 use crate::tests::bank::Bank;
@@ -285,4 +286,22 @@ async fn every_call_can_be_spawned() {
         cluster.node(cluster.leader().await).members().await.unwrap().members.len()
     });
     assert_eq!(test.await.unwrap(), 3);
+}
+
+#[tokio::test(start_paused = true)]
+async fn idle_member_saves_a_refused_token_before_a_kill() {
+    let mut cluster = Cluster::start(3, Counter::default).await;
+    let options = || SessionOptions { life: 5 * MINUTE, ..SessionOptions::new("app") };
+    let sessions = cluster.node(1).sessions(options()).await.unwrap();
+    let token = sessions.sealer().seal(&()).unwrap();
+    sleep(2 * SECOND).await;
+
+    cluster.isolate(1);
+    sleep(5 * MINUTE).await;
+    assert!(sessions.opener().open_local::<()>(&token).is_err());
+    sleep(2 * SECOND).await;
+
+    cluster.kill(1);
+    let sessions = cluster.restart(1).await.sessions(options()).await.unwrap();
+    assert!(sessions.opener().open_local::<()>(&token).is_err());
 }

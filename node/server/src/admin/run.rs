@@ -11,7 +11,7 @@ use crate::{http, systemd};
 use futures_util::FutureExt;
 use holm_runtime::cluster::topology::FileError;
 use holm_runtime::handle::{Handle, NodeInternals};
-use holm_runtime::{Node, StateMachine, StateResult, Stop};
+use holm_runtime::{Error, Node, StateMachine, StateResult, Stop};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -64,7 +64,13 @@ impl Admin {
             self.server(routes, control.stop.clone(), drain_timeout).serve(listener).await;
             Ok(())
         };
-        let service = service(Box::pin(control.stopping()));
+
+        // A request of the service fails once the member has stopped, which is no second failure.
+        let has_stopped = || node.stopped().now_or_never().is_some();
+        let service = service(Box::pin(control.stopping())).map(|result| match result {
+            Err(error) if has_stopped() && is_stopped_error(&*error) => Ok(()),
+            result => result,
+        });
         let serving = async { tokio::try_join!(api, service).map(drop) };
 
         let load = || {
@@ -118,4 +124,10 @@ impl Admin {
         }
         result
     }
+}
+
+/// Whether `error` or one of its causes is [`Error::Stopped`].
+fn is_stopped_error(error: &(dyn std::error::Error + 'static)) -> bool {
+    let mut causes = std::iter::successors(Some(error), |error| error.source());
+    causes.any(|cause| matches!(cause.downcast_ref(), Some(Error::Stopped { .. })))
 }

@@ -161,12 +161,18 @@ impl Handle {
         let is_served_learner =
             roles.get(&self.id()) == Some(&MemberRole::Learner) && report.status.leader.is_some();
 
+        let is_stopped = report.status.stopped.is_some();
         let cluster = ClusterReport { roles, ..ClusterReport::from(report) };
         let survey = Survey { cluster, is_local: true, ..Survey::default() };
         let mut diagnosis = survey.diagnose(UNIX_EPOCH + self.clock.wall_time());
         if is_served_learner {
             diagnosis.problems.retain(|problem| problem.node == Some(self.id()));
             diagnosis.verdict = Verdict::of_available(&diagnosis.problems);
+        }
+
+        // A stopped member's routes and leader are outdated, and the others may have stopped too.
+        if is_stopped {
+            diagnosis.verdict = Verdict::Unavailable;
         }
         diagnosis
     }
