@@ -291,17 +291,17 @@ async fn every_call_can_be_spawned() {
 #[tokio::test(start_paused = true)]
 async fn idle_member_saves_a_refused_token_before_a_kill() {
     let mut cluster = Cluster::start(3, Counter::default).await;
-    let options = || SessionOptions { life: 5 * MINUTE, ..SessionOptions::new("app") };
+    let options = || SessionOptions { life: 80 * SECOND, ..SessionOptions::new("app") };
     let sessions = cluster.node(1).sessions(options()).await.unwrap();
     let token = sessions.sealer().seal(&()).unwrap();
-    sleep(2 * SECOND).await;
 
-    cluster.isolate(1);
-    sleep(5 * MINUTE).await;
+    // The token expires between two clock entries, so the log alone would revive it.
+    sleep(81 * SECOND).await;
     assert!(sessions.opener().open_local::<()>(&token).is_err());
     sleep(2 * SECOND).await;
 
     cluster.kill(1);
+    cluster.isolate(1);
     let sessions = cluster.restart(1).await.sessions(options()).await.unwrap();
     assert!(sessions.opener().open_local::<()>(&token).is_err());
 }
