@@ -30,7 +30,7 @@ const PROBE_BYTES_MAX: u64 = 1 << 10;
 const OVERTAKING_ROUNDS: u64 = 32;
 /// Below this rate, 1 Mbit/s, a link is thin: heartbeats and headers take a noticeable share.
 const THIN_BYTES_PER_SECOND: u64 = 125_000;
-/// The bytes of entries that are retained for a congested follower, however small a snapshot is.
+/// The bytes of entries that are retained for a delayed follower, however small a snapshot is.
 const RETAINED_BYTES_MIN: u64 = 1 << 20;
 /// The heartbeat rounds between two probes of a follower whose disk is full.
 const FULL_DISK_ROUNDS: u64 = 32;
@@ -290,16 +290,18 @@ impl Core {
         }
     }
 
-    /// Whether a follower on a congested link still needs entries up to `index`, and those are
-    /// smaller than a snapshot. Without them it would need a snapshot, fall behind during the
-    /// transfer, and need the next one.
-    pub(crate) fn retains_for_congestion(&self, progress: &Progress, index: Index) -> bool {
+    /// Whether a follower that is merely delayed still needs entries up to `index`, and those are
+    /// smaller than a snapshot. A snapshot would leave the outcome of its proposals unknown. On a
+    /// congested link, it would also fall behind during the transfer, and need the next one.
+    pub(crate) fn retains_for_delay(&self, progress: &Progress, index: Index) -> bool {
         let start = self.log.start().index;
         let link = self.adaptive_link(progress.member.node);
         let bytes_max = progress.flow_control.snapshot_bytes.max(RETAINED_BYTES_MIN);
 
         // A slow start empties the queue, although the link is no faster than before.
-        link.is_some_and(|link| link.is_congested || progress.is_in_slow_start())
+        let is_congested = |link: &PeerLink| link.is_congested || progress.is_in_slow_start();
+
+        link.is_some_and(|link| progress.flow_control.keeps_up || is_congested(link))
             && (start..index).contains(&progress.matched)
             && self.weights.between(start, index) < bytes_max.min(self.config.install_log_bytes_max)
     }

@@ -95,7 +95,7 @@ impl Raft {
                 sender.needs_log_after(core.timeout_with(*node), appended_bytes, bytes_max)
             });
             let needs_entries = needed_after.is_some_and(|index| index < start.id.index)
-                || core.retains_for_congestion(progress, start.id.index);
+                || core.retains_for_delay(progress, start.id.index);
             let is_witness = core.configuration().is_witness(progress.member);
             (needs_entries && !is_witness) || core.catches_up_from_log(progress, start.id.index)
         })

@@ -287,23 +287,33 @@ fn congested_thin_link_batches_entries() {
 }
 
 #[test]
-fn congested_follower_defers_small_compaction() {
-    for (bytes, is_congested, is_deferred) in
-        [(100, true, true), (100, false, false), (2 << 20, true, false)]
-    {
+fn delayed_follower_defers_small_compaction() {
+    // Two election timeouts.
+    const TOO_LATE_MILLIS: u64 = 300;
+
+    for (bytes, delay, is_congested, is_deferred) in [
+        (100, 0, false, true),
+        (100, TOO_LATE_MILLIS, false, false),
+        (100, TOO_LATE_MILLIS, true, true),
+        (2 << 20, 0, false, false),
+        (2 << 20, 0, true, false),
+    ] {
         let mut cluster = Cluster::led(3, &[], 0);
+        cluster.run(TOO_LATE_MILLIS);
         cluster.stopped.insert(3);
         cluster.propose(bytes);
         let last = cluster.raft(1).core.log.last();
         cluster.run_until(|cluster| cluster.members[&1].raft.core.log.applying() == last.index);
+        cluster.run(delay);
 
         let leader = cluster.raft(1);
         tick_alone(leader, PeerLink { is_congested, ..PeerLink::default() }, 0);
         leader.step(Input::Compact(SnapshotMeta { last, ..SnapshotMeta::default() }.log_start()));
-        assert_eq!(leader.core.log.start() != last, is_deferred, "{bytes} bytes");
+        assert_eq!(leader.core.log.start() != last, is_deferred, "{bytes} bytes, {delay} ms");
 
-        tick_alone(leader, PeerLink::default(), 10);
-        assert_eq!(leader.core.log.start(), last);
+        tick_alone(leader, PeerLink::default(), 0);
+        cluster.run(TOO_LATE_MILLIS);
+        assert_eq!(cluster.raft(1).core.log.start(), last);
     }
 }
 
