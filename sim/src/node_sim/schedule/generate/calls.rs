@@ -24,8 +24,9 @@ const BATCH_APIS: [BatchApi; 5] = [
 const BATCH_SIZES: [u64; 5] = [0, 1, 2, 3, 9];
 /// The longest time by which a call precedes the fault that it accompanies.
 const HEAD_START_MICROS_MAX: u64 = 5_000;
-/// The time between the start of a session and its revocation.
-const SESSION_AGE_MICROS: u64 = 100_000;
+/// The time between the start of a session and its revocation. The commit index on the disk must
+/// cover the session's key, or the restarted member would refuse the token in any case.
+const SESSION_AGE_MICROS: u64 = 2_500_000;
 /// The times after a restart at which a revoked token is presented.
 const AFTER_RESTART_MICROS: [u64; 3] = [2_000, 10_000, 30_000];
 
