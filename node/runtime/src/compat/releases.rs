@@ -17,8 +17,8 @@
 //! Since 0.1.4, the response to a status call may end with a trailer:
 //! `255 │ causes of errors │ health of writes │ optional summary of access rules │ certificates │
 //! clusters │ since 0.1.5, optional error of a reload │ optional disk space │ deliveries │
-//! since 0.1.6, incarnations │ data directories │ ignored`. An older version still decodes such a
-//! status, but not its URL.
+//! since 0.1.6, incarnations │ roles │ data directories │ ignored`. An older version still decodes
+//! such a status, but not its URL.
 
 use crate::cluster::capabilities::{Capabilities, Capability};
 use crate::health::certificate::REPORTED_CERTIFICATES_MAX;
@@ -156,6 +156,7 @@ pub(crate) fn encode_report(report: &MemberReport) -> Vec<u8> {
         report.disk_space,
         &report.deliveries[..report.deliveries.len().min(REPORTED_DELIVERIES_MAX)],
         &report.incarnations,
+        &report.roles,
         &report.data_directories,
     );
     postcard::to_extend(&trailer, encode_status(report)).expect("a trailer is always serializable")
@@ -182,6 +183,7 @@ pub(crate) fn decode_report(response: &[u8]) -> Option<(MemberReport, u8)> {
         disk_space: take_field(trailer).flatten(),
         deliveries: take_field(trailer).unwrap_or_default(),
         incarnations: take_field(trailer).unwrap_or_default(),
+        roles: take_field(trailer).unwrap_or_default(),
         data_directories: take_field(trailer).unwrap_or_default(),
         status,
         page_url,
@@ -200,6 +202,7 @@ fn take_field<T: DeserializeOwned>(trailer: &mut &[u8]) -> Option<T> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::cluster::members::MemberRole;
     use crate::health::error_cause::ErrorCause;
     use crate::health::status::{MemberStatus, Status};
     use crate::health::write_health::WriteHealth;
@@ -241,9 +244,11 @@ mod tests {
         let of_0_1_5 = [&of_0_1_4[..], &[1, 1, b'x', 0, 0]].concat();
         assert_eq!(decode_report(&of_0_1_5).unwrap().0.reload_error, report.reload_error);
 
+        report.roles = [(7, MemberRole::Learner)].into();
         report.data_directories = vec!["d".into()];
         let current = encode_report(&report);
-        assert_eq!(current, [&of_0_1_5[..], &[0, 1, 1, b'd']].concat());
+        assert_eq!(current, [&of_0_1_5[..], &[0, 1, 7, 4, 1, 1, b'd']].concat());
+        assert_eq!(decode_report(&current).unwrap().0.roles, report.roles);
         assert_eq!(decode_report(&current).unwrap().0.data_directories, ["d"]);
     }
 

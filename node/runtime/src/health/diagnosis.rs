@@ -167,7 +167,9 @@ impl<'a> Cluster<'a> {
 
     /// Returns a member's role in the configuration. An unknown role counts as that of a voter.
     pub fn role(&self, id: u64) -> MemberRole {
-        self.survey.cluster.roles.get(&id).copied().unwrap_or(MemberRole::Voter)
+        // The collector may be behind or empty, but versions before 0.1.6 report no roles.
+        let reported = self.reports[&self.latest.node].roles.get(&id);
+        reported.or(self.survey.cluster.roles.get(&id)).copied().unwrap_or(MemberRole::Voter)
     }
 
     /// Returns whether a member has responded, or could not be asked but has a route to the leader.

@@ -63,6 +63,9 @@ pub struct MemberReport {
     /// The incarnation of each member in the newest configuration. Another one has lost its disk.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) incarnations: BTreeMap<u64, IncarnationNumber>,
+    /// Each member's role in that configuration.
+    #[serde(rename = "standings", skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) roles: BTreeMap<u64, MemberRole>,
     /// If several directories hold the member's data: the one in use, followed by the others.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub data_directories: Vec<String>,
@@ -89,9 +92,6 @@ pub struct MemberReport {
     pub(crate) situation: Option<Situation>,
     #[serde(skip)]
     pub(crate) placement: Placement,
-    /// Each member's role in the newest configuration.
-    #[serde(skip)]
-    pub(crate) roles: BTreeMap<u64, MemberRole>,
     /// The input of `deliveries`, each with the start of its wait.
     #[serde(skip)]
     pub(crate) active_deliveries: BTreeMap<u64, (DeliveryReport, Instant)>,

@@ -155,15 +155,13 @@ impl Handle {
     /// quorum or a leader.
     pub fn diagnose_locally(&self) -> Diagnosis {
         let report = self.report();
-        let roles = report.roles.clone();
 
         // A learner needs no route to the other learners.
-        let is_served_learner =
-            roles.get(&self.id()) == Some(&MemberRole::Learner) && report.status.leader.is_some();
+        let is_learner = report.roles.get(&self.id()) == Some(&MemberRole::Learner);
+        let is_served_learner = is_learner && report.status.leader.is_some();
 
         let is_stopped = report.status.stopped.is_some();
-        let cluster = ClusterReport { roles, ..ClusterReport::from(report) };
-        let survey = Survey { cluster, is_local: true, ..Survey::default() };
+        let survey = Survey { cluster: report.into(), is_local: true, ..Survey::default() };
         let mut diagnosis = survey.diagnose(UNIX_EPOCH + self.clock.wall_time());
         if is_served_learner {
             diagnosis.problems.retain(|problem| problem.node == Some(self.id()));

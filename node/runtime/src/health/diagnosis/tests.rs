@@ -1,6 +1,6 @@
 //! Tests of verdicts and problems, on constructed surveys.
 
-use crate::cluster::members::IncarnationNumber;
+use crate::cluster::members::{IncarnationNumber, MemberRole};
 use crate::health::report::MemberReport;
 use crate::health::status::{DiskState, DiskStatus, Status};
 use crate::health::witness::WitnessState;
@@ -22,6 +22,12 @@ impl Case {
 
 fn parse<T: serde::de::DeserializeOwned>(value: serde_json::Value) -> T {
     serde_json::from_value(value).expect("valid")
+}
+
+fn lose_storage(status: &mut Status) {
+    status.role = "waiting".into();
+    status.leader = None;
+    status.formed = false;
 }
 
 fn lose_leader(status: &mut Status) {
@@ -302,9 +308,18 @@ fn fatal_loss_degrades_only_cluster_with_witness() {
 
 #[test]
 fn emptied_member_is_no_part_of_quorum() {
-    let empty = |it: &mut Status| (it.role, it.leader, it.formed) = ("waiting".into(), None, false);
-    let survey = Case::healthy().killed(2).with(1, lose_leader).with(3, empty);
+    let survey = Case::healthy().killed(2).with(1, lose_leader).with(3, lose_storage);
     survey.assert("unavailable", &["only 1 of 3 voters", "member 2 is unreach", "member 3"]);
+}
+
+#[test]
+fn empty_collector_takes_roles_from_leader() {
+    use MemberRole::{Learner, Voter};
+
+    let survey = Case::healthy().with(1, lose_storage).with(3, lose_storage);
+    let roles = [(1, Learner), (2, Voter), (3, Learner)].into();
+    let survey = survey.report(2, |leader| leader.roles = roles);
+    survey.assert("degraded", &["member 1 has empty storage", "member 3 has empty storage"]);
 }
 
 #[test]
