@@ -184,7 +184,7 @@ fn installed_member_is_not_offered_a_second_installation() {
 }
 
 #[test]
-fn configuration_that_was_moved_aside_is_installed_anew() {
+fn configuration_that_was_moved_aside_is_installed_again() {
     let cluster = used_member();
     install(&cluster, "node1").ok();
 

@@ -183,10 +183,8 @@ impl<S: StateMachine> Opener<S> {
         let Some(left_ms) = shared.system.check_expiry(dated) else {
             // The driver saves the refusal, but that of a test cluster may sleep for a minute.
             if shared.system.has_unsaved_expiry() {
-                let _ = self
-                    .node
-                    .handle
-                    .send_request(DriverRequest::RefreshStatus(oneshot::channel().0));
+                let wake_up = DriverRequest::RefreshStatus(oneshot::channel().0);
+                let _ = self.node.handle.send_request(wake_up);
             }
             return Err(OpenFailure::Invalid);
         };

@@ -213,7 +213,8 @@ impl Token {
 /// decoder.
 fn log_unsupported_type<T: DeserializeOwned>(body: &[u8]) {
     static LOGGED: Once = Once::new();
-    if let Ok((_, state)) = postcard::take_from_bytes::<TokenMetadata>(body)
+    if !LOGGED.is_completed()
+        && let Ok((_, state)) = postcard::take_from_bytes::<TokenMetadata>(body)
         && let Some(reason) = codec::find_unsupported_type::<T>(state)
     {
         LOGGED.call_once(|| tracing::error!("a valid session token is refused: {reason}"));

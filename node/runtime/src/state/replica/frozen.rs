@@ -14,7 +14,7 @@ use holm_state::version::{with_highest_version, with_version};
 use holm_state::{codec, compression};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-use std::io::{self, ErrorKind, Read, Write};
+use std::io::{self, BufReader, ErrorKind, Read, Write};
 
 /// A frozen copy of the replicated state at some index. The encoding is:
 ///
@@ -118,10 +118,8 @@ impl<T: Serialize + DeserializeOwned + Send + 'static> Frozen<T> {
         let restore = self.restore;
         drop(self);
 
-        let to_message = |error: io::Error| error.to_string();
         let stream_copy = || {
-            compression::read(compressed, length, |body| {
-                io::copy(&mut body.take(state_start), &mut io::sink()).map_err(to_message)?;
+            read_from(compressed, state_start, length, |body| {
                 let copy = with_version(version, || codec::read::<T>(&mut *body, length))?;
                 Ok(copy.ok().filter(|_| body.bytes().next().is_none()))
             })
@@ -129,10 +127,9 @@ impl<T: Serialize + DeserializeOwned + Send + 'static> Frozen<T> {
 
         // Only a failure or left-over bytes need the whole encoding in memory, to find their cause.
         let buffer_copy = || {
-            compression::read(compressed, length, |body| {
-                io::copy(&mut body.take(state_start), &mut io::sink()).map_err(to_message)?;
+            read_from(compressed, state_start, length, |body| {
                 let mut bytes = Vec::new();
-                body.read_to_end(&mut bytes).map_err(to_message)?;
+                body.read_to_end(&mut bytes).map_err(|error| error.to_string())?;
                 expected.decode(&bytes)
             })
         };
@@ -161,6 +158,19 @@ impl<T: Serialize + DeserializeOwned + Send + 'static> Frozen<T> {
         compressor.finish().map_err(to_message)?;
         Ok((state_start, end))
     }
+}
+
+/// Like [`compression::read`], but `consume` gets only the bytes from the offset `start` on.
+fn read_from<T>(
+    compressed: &[u8],
+    start: u64,
+    length: u64,
+    consume: impl FnOnce(&mut BufReader<&mut dyn Read>) -> Result<T, String>,
+) -> Result<T, String> {
+    compression::read(compressed, length, |body| {
+        io::copy(&mut body.take(start), &mut io::sink()).map_err(|error| error.to_string())?;
+        consume(body)
+    })
 }
 
 /// Returns the snapshot of a member that has just loaded `snapshot`.
