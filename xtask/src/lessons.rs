@@ -2,6 +2,7 @@
 
 mod frame;
 mod moment;
+mod wrap;
 
 use crate::{cargo, output, root, run, target};
 use moment::Moment;
@@ -47,6 +48,8 @@ struct Frame {
     at_ms: Option<u64>,
     /// What to highlight: `client`, or a member followed by `role`, `vote` or `entry INDEX`.
     marks: Vec<String>,
+    /// The member whose latest heartbeats to draw.
+    heartbeats_of: Option<u64>,
     caption: String,
 }
 

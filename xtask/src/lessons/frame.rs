@@ -1,16 +1,18 @@
 //! Draws one frame as SVG: a caption, and a row with each member's role, term, vote and log.
 
-use super::moment::{Ballot, Moment};
+use super::moment::{Ballot, Heartbeat, Moment};
+use super::wrap::wrap;
 use super::{Frame, Lesson, Stage};
 
 const WIDTH: u64 = 420;
 const MARGIN: u64 = 10;
 const LINE_HEIGHT: u64 = 17;
-const CAPTION_CHARACTERS_MAX: usize = 58;
-const HEADER_Y: u64 = 86;
+const CAPTION_FONT_SIZE: u64 = 14;
+/// A shorter caption takes the room of this many lines, so that most frames have the same layout.
+const CAPTION_LINES_MIN: u64 = 4;
 const ROW_HEIGHT: u64 = 36;
 
-// The centres of the columns. Votes and cut links are arcs to the left of the members.
+// The centres of the columns. Messages and cut links are arcs to the left of the members.
 const MEMBER_X: u64 = 76;
 const ROLE_X: u64 = 128;
 const TERM_X: u64 = 182;
@@ -26,6 +28,7 @@ const FAINT: &str = "#5d6369";
 const BAD: &str = "#b3261e";
 const GOOD: &str = "#1b6b3a";
 const NOTED: &str = "#d97706";
+const HEARTBEAT: &str = "#1f5f99";
 const TERM_COLORS: [&str; 5] = ["#0e7490", "#6b7280", "#1f5f99", "#7c3aad", "#8a5a00"];
 
 struct Canvas<'a> {
@@ -34,6 +37,8 @@ struct Canvas<'a> {
     moment: &'a Moment,
     order: Vec<u64>,
     mark_color: &'static str,
+    /// The middle of the columns' titles, which follow the caption.
+    header_y: u64,
     svg: String,
 }
 
@@ -51,9 +56,12 @@ pub(super) fn draw(
         Stage::Variant => ("Why the rule works:".to_owned(), GOOD, GOOD),
     };
     let order = lesson.order.clone().unwrap_or_else(|| moment.members.keys().copied().collect());
-    let mut canvas = Canvas { lesson, frame, moment, order, mark_color, svg: String::new() };
+    let caption = wrap(&heading, &frame.caption, CAPTION_FONT_SIZE, WIDTH - 2 * MARGIN);
+    let header_y = (CAPTION_LINES_MIN.max(caption.len() as u64) + 1) * LINE_HEIGHT + 1;
+    let svg = String::new();
+    let mut canvas = Canvas { lesson, frame, moment, order, mark_color, header_y, svg };
 
-    canvas.caption(&heading, border);
+    canvas.caption(&heading, border, &caption);
     canvas.header();
     canvas.cuts();
     for member in canvas.order.clone() {
@@ -62,6 +70,11 @@ pub(super) fn draw(
     }
     for ballot in &moment.ballots {
         canvas.ballot(ballot);
+    }
+    for (&(leader, follower), &heartbeat) in &moment.heartbeats {
+        if frame.heartbeats_of == Some(leader) {
+            canvas.heartbeat(leader, follower, heartbeat);
+        }
     }
     let height = canvas.footer();
 
@@ -86,7 +99,7 @@ impl Canvas<'_> {
     /// Returns the middle of a member's row.
     fn row_y(&self, member: u64) -> u64 {
         let row = self.order.iter().take_while(|other| **other != member).count() as u64;
-        HEADER_Y + MARGIN + row * ROW_HEIGHT + ROW_HEIGHT / 2
+        self.header_y + MARGIN + row * ROW_HEIGHT + ROW_HEIGHT / 2
     }
 
     /// Writes a text around a point.
@@ -110,21 +123,14 @@ impl Canvas<'_> {
         }
     }
 
-    fn caption(&mut self, heading: &str, color: &str) {
-        let mut lines = vec![heading.to_owned()];
-        for word in self.frame.caption.split(' ') {
-            match lines.last_mut().filter(|line| line.len() + word.len() < CAPTION_CHARACTERS_MAX) {
-                Some(line) => *line += &format!(" {word}"),
-                None => lines.push(word.to_owned()),
-            }
-        }
-
+    fn caption(&mut self, heading: &str, color: &str, lines: &[String]) {
         let bold = format!("<tspan font-weight='bold' fill='{color}'>{heading}</tspan>");
+        let style = format!("text-anchor='start' font-size='{CAPTION_FONT_SIZE}' fill='{TEXT}'");
+
         for (row, line) in (1..).zip(lines) {
-            let line = escape(&line);
-            let line = if row == 1 { line.replacen(heading, &bold, 1) } else { line };
-            let place = format!("x='{MARGIN}' y='{}' text-anchor='start'", row * LINE_HEIGHT + 3);
-            self.svg += &format!("<text {place} font-size='14' fill='{TEXT}'>{line}</text>\n");
+            let prefix = if row == 1 { bold.as_str() } else { "" };
+            let place = format!("x='{MARGIN}' y='{}'", row * LINE_HEIGHT + 3);
+            self.svg += &format!("<text {place} {style}>{prefix}{}</text>\n", escape(line));
         }
     }
 
@@ -132,10 +138,16 @@ impl Canvas<'_> {
         for (x, title) in
             [(MEMBER_X, "member"), (TERM_X, "term"), (VOTE_X, "vote"), (LOG_X, "log: 1")]
         {
-            self.text(x, HEADER_Y, 11, FAINT, title);
+            self.text(x, self.header_y, 11, FAINT, title);
         }
         for column in 1..ENTRIES {
-            self.text(LOG_X + column * CELL_WIDTH, HEADER_Y, 11, FAINT, &(column + 1).to_string());
+            self.text(
+                LOG_X + column * CELL_WIDTH,
+                self.header_y,
+                11,
+                FAINT,
+                &(column + 1).to_string(),
+            );
         }
     }
 
@@ -197,7 +209,7 @@ impl Canvas<'_> {
 
             if let Some(label) = self.lesson.labels.get(&format!("{index}@{term}")) {
                 self.text(x, y - GAP, 13, ink, &format!("t{term}"));
-                self.text(x, y + GAP, 11, ink, label);
+                self.text(x, y + GAP, 10, ink, label);
             } else {
                 self.text(x, y, 13, ink, &format!("t{term}"));
             }
@@ -233,12 +245,38 @@ impl Canvas<'_> {
 
     fn ballot(&mut self, ballot: &Ballot) {
         let (color, label) = if ballot.is_granted { (GOOD, "yes") } else { (BAD, "no") };
-        let style = format!("fill='none' stroke='{color}' stroke-width='2'");
-        self.arc(ballot.from, ballot.to, MEMBER_X / 2, &style);
-        self.text(MEMBER_X / 2 - 6, self.row_y(ballot.from), 11, color, label);
+        self.arrow(ballot.from, ballot.to, color, "none");
+        self.message_label(ballot.from, color, label);
+    }
 
-        let tip = format!("M{} {}", MEMBER_X - RADIUS, self.row_y(ballot.to));
+    /// Draws the acknowledgement of a heartbeat, or else the heartbeat that was lost.
+    fn heartbeat(&mut self, leader: u64, follower: u64, heartbeat: Heartbeat) {
+        let (color, label) = match heartbeat {
+            Heartbeat::Acknowledged => (HEARTBEAT, "ack"),
+            Heartbeat::Old => (FAINT, "old"),
+            Heartbeat::Lost => (BAD, "lost"),
+        };
+
+        if heartbeat == Heartbeat::Lost {
+            self.arrow(leader, follower, color, "3 3");
+        } else {
+            self.arrow(follower, leader, color, "none");
+        }
+        self.message_label(follower, color, label);
+    }
+
+    /// Draws a message. `dash` is a value of SVG's `stroke-dasharray`.
+    fn arrow(&mut self, from: u64, to: u64, color: &str, dash: &str) {
+        let style =
+            format!("fill='none' stroke='{color}' stroke-width='2' stroke-dasharray='{dash}'");
+        self.arc(from, to, MEMBER_X / 2, &style);
+
+        let tip = format!("M{} {}", MEMBER_X - RADIUS, self.row_y(to));
         self.svg += &format!("<path d='{tip}l-8 -5v10z' fill='{color}'/>\n");
+    }
+
+    fn message_label(&mut self, member: u64, color: &str, label: &str) {
+        self.text(MEMBER_X / 2 - 6, self.row_y(member), 11, color, label);
     }
 
     /// Connects two members by an arc that bends towards `left`.
@@ -252,16 +290,27 @@ impl Canvas<'_> {
 
     /// Writes the client's request and the legend, and returns the height of the frame.
     fn footer(&mut self) -> u64 {
-        let mut y = HEADER_Y + 2 * MARGIN + ROW_HEIGHT * self.order.len() as u64;
+        const LEGEND_FONT_SIZE: u64 = 11;
+        const LEGEND_LINE_HEIGHT: u64 = 14;
+
+        let mut y = self.header_y + 2 * MARGIN + ROW_HEIGHT * self.order.len() as u64;
         if let Some(request) = &self.moment.request {
             self.text(WIDTH / 2, y + 2, 13, TEXT, &request.describe());
-            self.mark("client", WIDTH / 2, y + 2, 2 * WIDTH / 3, 2 * MARGIN);
+            self.mark("client", WIDTH / 2, y + 2, 3 * WIDTH / 4, 2 * MARGIN);
             y += 2 * RADIUS;
         }
 
-        let legend =
-            "Arrow: a vote. t2: an entry of term 2. Filled: this member knows it is committed.";
-        self.text(WIDTH / 2, y, 11, FAINT, legend);
-        y + RADIUS
+        let arrows = match self.frame.heartbeats_of {
+            Some(_) => "Arrow: a heartbeat's acknowledgement. Dashed: a lost heartbeat.",
+            None => "Arrow: a vote.",
+        };
+        let entries = "t2: an entry of term 2. Filled: this member knows it is committed.";
+        for legend in [arrows, entries] {
+            for line in wrap("", legend, LEGEND_FONT_SIZE, WIDTH - 2 * MARGIN) {
+                self.text(WIDTH / 2, y, LEGEND_FONT_SIZE, FAINT, &line);
+                y += LEGEND_LINE_HEIGHT;
+            }
+        }
+        y
     }
 }

@@ -14,6 +14,8 @@ pub(super) struct Moment {
     faults: BTreeMap<u64, (String, BTreeMap<String, u64>)>,
     /// The latest responses to candidates since the previous frame.
     pub(super) ballots: Vec<Ballot>,
+    /// The outcome of the latest heartbeat, by its sender and its receiver.
+    pub(super) heartbeats: BTreeMap<(u64, u64), Heartbeat>,
     pub(super) request: Option<Request>,
 }
 
@@ -33,6 +35,14 @@ pub(super) struct Ballot {
     pub(super) from: u64,
     pub(super) to: u64,
     pub(super) is_granted: bool,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Heartbeat {
+    Acknowledged,
+    /// It was acknowledged before the previous frame.
+    Old,
+    Lost,
 }
 
 /// The client's latest request.
@@ -76,6 +86,11 @@ enum Event {
         to: u64,
         says: String,
     },
+    Lost {
+        kind: String,
+        from: u64,
+        to: u64,
+    },
     Asks(Request),
     Answered {
         value: u64,
@@ -97,10 +112,19 @@ impl Moment {
 
             moment.apply(event);
             if millis <= previous_ms {
-                moment.ballots.clear();
+                moment.leave_previous_frame();
             }
         }
         Ok(moment)
+    }
+
+    fn leave_previous_frame(&mut self) {
+        self.ballots.clear();
+        for heartbeat in self.heartbeats.values_mut() {
+            if *heartbeat == Heartbeat::Acknowledged {
+                *heartbeat = Heartbeat::Old;
+            }
+        }
     }
 
     fn apply(&mut self, event: Event) {
@@ -130,6 +154,13 @@ impl Moment {
                     is_granted: says.to_lowercase().contains("granted"),
                 });
             }
+            Event::Sent { kind, from, to, .. } if kind == "heartbeat-ack" => {
+                self.heartbeats.insert((to, from), Heartbeat::Acknowledged);
+            }
+            Event::Lost { kind, from, to } if kind == "heartbeat" => {
+                self.heartbeats.insert((from, to), Heartbeat::Lost);
+            }
+
             Event::Asks(request) => self.request = Some(request),
             Event::Answered { value } if let Some(request) = &mut self.request => {
                 request.response = Some(value);
