@@ -22,6 +22,7 @@
 //! ```
 
 mod clients;
+mod faults;
 mod file;
 mod html;
 mod lines;
@@ -30,6 +31,7 @@ mod report;
 mod run;
 mod scenario;
 mod statistics;
+mod styles;
 mod units;
 
 pub use report::{Report, Summary};

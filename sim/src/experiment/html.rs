@@ -11,6 +11,7 @@ const STYLE: &str = "body{font:15px/1.5 sans-serif;max-width:68em;margin:2em aut
     div,pre{overflow-x:auto}pre{background:#f4f4f4;padding:1em}table{border-collapse:collapse}\
     td,th{padding:.2em .7em;text-align:right;border-bottom:1px solid #ddd}\
     td:first-child,th:first-child{text-align:left}";
+const PERCENT_MAX: f64 = 100.0;
 
 pub(super) fn escape(text: &str) -> String {
     text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;")
@@ -22,7 +23,8 @@ pub(super) fn render(report: &Report) -> String {
     let paragraphs = paragraphs.split("\n\n").filter(|text| !text.trim().is_empty());
     let notes = report.series.iter().filter(|series| !series.note.is_empty());
     let notes = notes.map(|series| format!("{}: {}", series.label, series.note));
-    let introduction = paragraphs.map(str::to_owned).chain(notes);
+    let remarks = report.remarks.iter().map(|remark| format!("{remark}."));
+    let introduction = paragraphs.map(str::to_owned).chain(notes).chain(remarks);
     let introduction: Vec<_> =
         introduction.map(|text| format!("<p>{}</p>\n", escape(&text))).collect();
 
@@ -31,15 +33,19 @@ pub(super) fn render(report: &Report) -> String {
         format!("<li>{}: seeds {} to {}\n", escape(label), seeds.start(), seeds.end())
     });
 
+    let mutation = report.provenance.mutation.as_ref();
+    let mutation = mutation.map(|name| format!(" --mutation {name}")).unwrap_or_default();
+
     format!(
         "<!doctype html>\n<html lang='en'><meta charset='utf-8'>\n\
          <meta name='viewport' content='width=device-width'>\n\
          <title>{title}</title>\n<style>{STYLE}</style>\n<h1>{title}</h1>\n{}\
          <p>Simulated with {provenance}. In each row of a plot, the line spans all values, the \
          dot is the median, the bar ends at p90, and the mark is p99. Plots against a setting or \
-         time show the mean across the seeds, with its 95% confidence interval.</p>\n\
+         time show the mean across the seeds, with its 95% confidence interval. The sign ≥ marks \
+         a lower bound: an outage has outlasted its run, or a request has timed out.</p>\n\
          {}<h2>Runs</h2>\n<p>To open a run of Holm in the trace viewer: \
-         <code>holm-sim experiment FILE --scenario NAME --view SEED</code></p>\n<ul>{}</ul>\n\
+         <code>holm-sim experiment FILE --scenario NAME --view SEED{mutation}</code></p>\n<ul>{}</ul>\n\
          <h2>The experiment file</h2>\n<pre>{}</pre>\n</html>\n",
         introduction.concat(),
         sections.concat(),
@@ -60,15 +66,16 @@ fn section(report: &Report, metric: &Metric) -> String {
     // A metric that is always zero needs no plots. A report lists only metrics that some series
     // has, so `all` is not empty.
     let (_, first) = all[0];
-    let is_zero = |Distribution { values, unrecovered, .. }: &Distribution| {
-        values.count() > 0 && values.mean() == 0.0 && *unrecovered == 0
+    let is_zero = |Distribution { values, .. }: &Distribution| {
+        values.count() > 0 && values.mean() == 0.0 && values.lower_bound_count() == 0
     };
     if !first.is_latency() && all.iter().all(|(_, distribution)| is_zero(distribution)) {
         return format!("<h2>{heading}</h2>\n<p>{meaning} It is 0 in every run.</p>\n");
     }
 
-    let mut plots = against_each_setting(&all, &title);
-    plots += &against_time(&all, &title);
+    let limit = if *unit == "%" { PERCENT_MAX } else { f64::INFINITY };
+    let mut plots = against_each_setting(&all, &title, limit);
+    plots += &against_time(&all, &title, limit);
     if *unit == "ms" {
         plots += &cumulative_distribution(&all, &title);
     }
@@ -83,45 +90,51 @@ fn section(report: &Report, metric: &Metric) -> String {
     format!("<h2>{heading}</h2>\n<p>{meaning}</p>\n<div><table>{rows}</table></div>\n{plots}\n")
 }
 
-/// Plots the mean of each series in each interval of the measured time.
-fn against_time(all: &[(&Series, &Distribution)], title: &str) -> String {
+/// Plots the mean of each series in each interval of the measured time. Here and below, `limit` is
+/// the highest possible value of the metric.
+fn against_time(all: &[(&Series, &Distribution)], title: &str, limit: f64) -> String {
     let lines = all.iter().map(|(series, distribution)| {
         let midpoints = (0..).map(|number| (f64::from(number) + 0.5) * series.interval);
         let points = midpoints.zip(&distribution.timeline).map(|(x, y)| point(x, *y)).collect();
-        Line { label: series.label.clone(), points }
+        Line { choices: series.choices.clone(), points }
     });
     let lines: Vec<_> = lines.collect();
-    plot::lines("time after the warm-up (s)", &format!("mean {title}"), &[], &lines)
+    plot::lines("time after the warm-up (s)", &format!("mean {title}"), limit, &[], &lines)
 }
 
 /// Plots the cumulative distribution of each series that has values.
 fn cumulative_distribution(all: &[(&Series, &Distribution)], title: &str) -> String {
     const PERMILLE_PER_PERCENT: u64 = 10;
+    const PERCENT_PER_MARK: u64 = 10;
 
     let mut lines = Vec::new();
-    for (series, Distribution { values, unrecovered, .. }) in all {
+    for (series, Distribution { values, .. }) in all {
         if values.count() == 0 {
             continue;
         }
 
-        // A fault without a recovery has no value, so the line then ends below 100%.
-        let recovered = values.count() as f64 / (values.count() + unrecovered) as f64;
         let point = |percent: u64| {
-            let x = values.quantile(percent * PERMILLE_PER_PERCENT);
-            Some(Point { x, y: percent as f64 * recovered, margin: 0.0 })
+            let permille = percent * PERMILLE_PER_PERCENT;
+            let x = values.quantile(permille);
+
+            // A mark on each point would hide the line.
+            let is_marked =
+                percent.is_multiple_of(PERCENT_PER_MARK) && values.is_lower_bound(permille);
+            Some(Point { x, y: percent as f64, margin: 0.0, is_lower_bound: is_marked })
         };
-        lines.push(Line { label: series.label.clone(), points: (0..=100).map(point).collect() });
+        let points = (0..=100).map(point).collect();
+        lines.push(Line { choices: series.choices.clone(), points });
     }
-    plot::lines(title, "cumulative share (%)", &[], &lines)
+    plot::lines(title, "cumulative share (%)", PERCENT_MAX, &[], &lines)
 }
 
 /// Returns the point for an estimate, or `None` if the estimate has no samples.
 fn point(x: f64, y: Estimate) -> Option<Point> {
-    Some(Point { x, y: y.mean()?, margin: y.margin().unwrap_or(0.0) })
+    Some(Point { x, y: y.mean()?, margin: y.margin().unwrap_or(0.0), is_lower_bound: false })
 }
 
 /// Plots a metric against each setting that varies: p50 and p99 of a latency, or else the mean.
-fn against_each_setting(all: &[(&Series, &Distribution)], title: &str) -> String {
+fn against_each_setting(all: &[(&Series, &Distribution)], title: &str, limit: f64) -> String {
     let (Series { choices, .. }, first) = all[0];
     let statistics: &[_] = if first.is_latency() {
         &[(Statistic::P50, "p50"), (Statistic::P99, "p99")]
@@ -138,7 +151,7 @@ fn against_each_setting(all: &[(&Series, &Distribution)], title: &str) -> String
     let mut plots = String::new();
     for axis in (0..choices.len()).filter(is_axis) {
         for (statistic, label) in statistics {
-            plots += &against_setting(all, axis, *statistic, &format!("{label} {title}"));
+            plots += &against_setting(all, axis, *statistic, &format!("{label} {title}"), limit);
         }
     }
     plots
@@ -152,6 +165,7 @@ fn against_setting(
     axis: usize,
     statistic: Statistic,
     title: &str,
+    limit: f64,
 ) -> String {
     let mut values = Vec::new();
     let mut lines = Vec::<Line>::new();
@@ -162,18 +176,18 @@ fn against_setting(
             values.push(value);
         }
 
-        // The mean of only the runs that recovered would be too low.
+        let is_lower_bound = distribution.has_lower_bound[statistic as usize];
         let point = point(x as f64, distribution.per_run[statistic as usize]);
-        let point = point.filter(|_| distribution.unrecovered == 0);
+        let point = point.map(|point| Point { is_lower_bound, ..point });
 
-        let label = Choice::name(&[&series.choices[..axis], &series.choices[axis + 1..]].concat());
-        match lines.iter_mut().find(|line| line.label == label) {
+        let choices = [&series.choices[..axis], &series.choices[axis + 1..]].concat();
+        match lines.iter_mut().find(|line| line.choices == choices) {
             Some(line) => line.points.push(point),
-            None => lines.push(Line { label, points: vec![point] }),
+            None => lines.push(Line { choices, points: vec![point] }),
         }
     }
 
     let (first_series, _) = all[0];
     let key = &first_series.choices[axis].key;
-    if values.len() > 1 { plot::lines(key, title, &values, &lines) } else { String::new() }
+    if values.len() > 1 { plot::lines(key, title, limit, &values, &lines) } else { String::new() }
 }

@@ -2,20 +2,19 @@
 
 use super::html::escape;
 use super::report::{Metric, Summary};
+use super::scenario::Choice;
+use super::styles::{Style, Styles};
+use std::collections::BTreeMap;
 
-/// The maximum number of lines in one plot.
-const LINES_MAX: usize = COLORS.len();
-/// The palette of Okabe and Ito, which people with color blindness can tell apart.
-const COLORS: [&str; 7] =
-    ["#0072b2", "#d55e00", "#009e73", "#cc79a7", "#e69f00", "#56b4e9", "#000"];
-/// The lowest tick of a logarithmic axis, and the smallest step of a linear one.
-const DECADE_MIN: f64 = 0.001;
+/// The lowest tick of a logarithmic axis, and the smallest step of a linear one, as a power of ten.
+const EXPONENT_MIN: i32 = -3;
 /// An axis is logarithmic if its values differ by more than this factor.
 const LINEAR_RATIO_MAX: f64 = 100.0;
 const LINEAR_STEPS_MAX: u32 = 8;
 
 // All lengths are in pixels.
-const CHARACTER_WIDTH: f64 = 6.6;
+/// The mean width of a character in a wide font, such as DejaVu Sans.
+const CHARACTER_WIDTH: f64 = 7.2;
 /// The distance from the middle of a text to its baseline.
 const BASELINE_OFFSET: f64 = 4.0;
 /// The distance from the x axis to the baseline of its labels.
@@ -56,7 +55,7 @@ impl Axis {
     }
 
     fn powers_of_ten() -> impl Iterator<Item = f64> {
-        std::iter::successors(Some(DECADE_MIN), |power| Some(power * 10.0))
+        (EXPONENT_MIN..).map(|exponent| 10_f64.powi(exponent))
     }
 
     /// Returns the consecutive powers of ten that enclose `min` and `max`.
@@ -86,7 +85,7 @@ impl Axis {
     fn share(&self, value: f64) -> f64 {
         let first = self.ticks[0];
         let last = self.ticks[self.ticks.len() - 1];
-        let value = value.max(first);
+        let value = value.clamp(first, last);
         // Only a logarithmic axis starts above zero.
         if first > 0.0 { (value / first).ln() / (last / first).ln() } else { value / last }
     }
@@ -116,16 +115,28 @@ fn text(x: f64, y: f64, anchor: &str, content: &str) -> String {
     format!("<text x='{x:.1}' y='{y:.1}' text-anchor='{anchor}'>{}</text>\n", escape(content))
 }
 
+fn stroke(path: &str, style: &Style) -> String {
+    let Style { color, dash } = style;
+    format!(
+        "<path d='{path}' fill='none' stroke='{color}' stroke-width='2' stroke-dasharray='{dash}'/>"
+    )
+}
+
 /// Returns the width that the longest label needs.
 fn label_width<'a>(labels: impl Iterator<Item = &'a str>) -> f64 {
     labels.map(|label| label.chars().count()).max().unwrap_or(0) as f64 * CHARACTER_WIDTH
 }
 
 /// Plots one row for each series: a line from the minimum to the maximum, a bar from p50 to p90, a
-/// dot at p50 and a mark at p99.
-pub(super) fn percentiles(metric: &Metric, rows: &[Summary], provenance: &str) -> String {
+/// dot at p50 and a mark at p99. `colors` has the color of each row.
+pub(super) fn percentiles(
+    metric: &Metric,
+    rows: &[Summary],
+    colors: &[&str],
+    provenance: &str,
+) -> String {
     const WIDTH: f64 = 520.0;
-    const REMARK_WIDTH: f64 = 140.0;
+    const REMARK_WIDTH: f64 = 190.0;
     const PADDING: f64 = 10.0;
     const FIRST_ROW_Y: f64 = 24.0;
     const ROW_HEIGHT: f64 = 20.0;
@@ -142,9 +153,8 @@ pub(super) fn percentiles(metric: &Metric, rows: &[Summary], provenance: &str) -
     let grid = axis.ticks.iter().map(|tick| grid_line(x(*tick), PADDING, bottom, &figure(*tick)));
     let mut content: String = grid.collect();
 
-    let color = COLORS[0];
     let mut y = FIRST_ROW_Y;
-    for row in rows {
+    for (row, color) in rows.iter().zip(colors) {
         content += &text(left - PADDING, y + BASELINE_OFFSET, "end", &row.series);
         if row.count > 0 {
             let [min, p50, p90, p99, max] = row.percentiles.map(x);
@@ -167,21 +177,22 @@ pub(super) fn percentiles(metric: &Metric, rows: &[Summary], provenance: &str) -
     document(&title, left + WIDTH + REMARK_WIDTH, bottom + FOOTER_HEIGHT, &content)
 }
 
-/// Describes the faults without a recovery, or else the failed requests, if there are any.
+/// Describes the lower bounds among the values: ongoing outages, or failed requests.
 fn failure_remark(row: &Summary) -> Option<String> {
     match (row.unrecovered, row.failed) {
         (0, 0) => None,
         (0, failed) => {
             let percent = 100.0 * failed as f64 / row.count as f64;
-            Some(format!("{}% failed", figure(percent)))
+            Some(format!("≥, {}% failed", figure(percent)))
         }
-        (never, _) => Some(format!("never in {never} of {}", never + row.count)),
+        (ongoing, _) => Some(format!("≥, {ongoing} of {} ongoing", row.count)),
     }
 }
 
 /// One line of a plot.
 pub(super) struct Line {
-    pub(super) label: String,
+    /// The settings that distinguish it from the other lines.
+    pub(super) choices: Vec<Choice>,
     /// `None` is a gap.
     pub(super) points: Vec<Option<Point>>,
 }
@@ -191,18 +202,26 @@ pub(super) struct Point {
     pub(super) y: f64,
     /// The margin of error of `y`.
     pub(super) margin: f64,
+    pub(super) is_lower_bound: bool,
 }
 
-/// Plots lines, in several plots with equal axes if there are more lines than colors. With
-/// `categories`, each x is an index into them.
-pub(super) fn lines(x_title: &str, y_title: &str, categories: &[&str], lines: &[Line]) -> String {
+/// Plots lines, in several plots with equal axes if colors and dashes can't tell them apart. The y
+/// axis ends at `y_limit` or below. With `categories`, each x is an index into them.
+pub(super) fn lines(
+    x_title: &str,
+    y_title: &str,
+    y_limit: f64,
+    categories: &[&str],
+    lines: &[Line],
+) -> String {
     let points = || lines.iter().flat_map(|line| &line.points).flatten();
     if points().next().is_none() {
         return String::new();
     }
 
     let x_values: Vec<_> = points().map(|point| point.x).collect();
-    let y_values: Vec<_> = points().flat_map(|point| [point.y, point.y + point.margin]).collect();
+    let y_values = points().flat_map(|point| [point.y, point.y + point.margin]);
+    let y_values: Vec<_> = y_values.map(|y| y.min(y_limit)).collect();
     let category_width = label_width(categories.iter().copied()) + PlotArea::CATEGORY_GAP;
     let area = PlotArea {
         x_axis: Axis::new(&x_values),
@@ -214,10 +233,12 @@ pub(super) fn lines(x_title: &str, y_title: &str, categories: &[&str], lines: &[
     let grid = area.draw_grid(x_title, y_title);
     let title = format!("{y_title} against {x_title}");
 
-    // Spread the lines evenly over as few plots as possible.
-    let plot_count = lines.len().div_ceil(LINES_MAX);
-    let lines_per_plot = lines.len().div_ceil(plot_count);
-    lines.chunks(lines_per_plot).map(|lines| area.draw(&title, &grid, lines)).collect()
+    let styles = Styles::new(lines.iter().map(|line| line.choices.as_slice()));
+    let mut plots = BTreeMap::<_, Vec<_>>::new();
+    for line in lines {
+        plots.entry(styles.plot_of(&line.choices)).or_default().push(line);
+    }
+    plots.values().map(|lines| area.draw(&title, &grid, lines, &styles)).collect()
 }
 
 /// The rectangle in which lines are drawn, with its axes.
@@ -282,39 +303,41 @@ impl PlotArea<'_> {
     }
 
     /// Returns an SVG document with the lines on top of `grid`, and their legend below.
-    fn draw(&self, title: &str, grid: &str, lines: &[Line]) -> String {
+    fn draw(&self, title: &str, grid: &str, lines: &[&Line], styles: &Styles<'_>) -> String {
         const LEGEND_OFFSET: f64 = 48.0;
-        const LEGEND_LABEL_X: f64 = PlotArea::LEFT + 24.0;
+        const LEGEND_LABEL_X: f64 = PlotArea::LEFT + 38.0;
         const LEGEND_ROW_HEIGHT: f64 = 16.0;
-        const LEGEND_SAMPLE_WIDTH: u32 = 18;
-        const NUMERIC_MARK_OPACITY: f64 = 0.35;
+        const LEGEND_SAMPLE_WIDTH: u32 = 32;
 
-        let opacity = if self.categories.is_empty() { NUMERIC_MARK_OPACITY } else { 1.0 };
         let mut content = grid.to_owned();
-        let mut legend_y = Self::BOTTOM + LEGEND_OFFSET;
-        for (line, color) in lines.iter().zip(COLORS) {
-            let (mut path, marks) = self.draw_points(&line.points);
-            if !line.label.is_empty() {
-                path += &format!("M{} {legend_y}h{LEGEND_SAMPLE_WIDTH}", Self::LEFT);
-                content += &text(LEGEND_LABEL_X, legend_y + BASELINE_OFFSET, "start", &line.label);
-                legend_y += LEGEND_ROW_HEIGHT;
-            }
-            content += &format!(
-                "<g stroke='{color}' fill='none'><path d='{path}' stroke-width='2'/>\
-                 <g opacity='{opacity}'>{marks}</g></g>\n"
-            );
+        for line in lines {
+            content += &self.draw_points(&line.points, &styles.of(&line.choices));
         }
 
-        let legend_width = label_width(lines.iter().map(|line| line.label.as_str()));
-        document(title, LEGEND_LABEL_X + self.width.max(legend_width), legend_y, &content)
+        let choices: Vec<_> = lines.iter().map(|line| line.choices.as_slice()).collect();
+        let legend = styles.legend(&choices);
+        let mut y = Self::BOTTOM + LEGEND_OFFSET;
+        for (label, style) in &legend {
+            if let Some(style) = style {
+                content += &stroke(&format!("M{} {y}h{LEGEND_SAMPLE_WIDTH}", Self::LEFT), style);
+            }
+            content += &text(LEGEND_LABEL_X, y + BASELINE_OFFSET, "start", label);
+            y += LEGEND_ROW_HEIGHT;
+        }
+
+        let legend_width = label_width(legend.iter().map(|(label, _)| label.as_str()));
+        document(title, LEGEND_LABEL_X + self.width.max(legend_width), y, &content)
     }
 
-    /// Returns the SVG path data that connects the points, and their error bars and dots.
-    fn draw_points(&self, points: &[Option<Point>]) -> (String, String) {
+    /// Draws the line that connects the points, with their error bars, dots and lower bounds.
+    fn draw_points(&self, points: &[Option<Point>], style: &Style) -> String {
         const ERROR_BAR_HEIGHT_MIN: f64 = 1.0;
+        const NUMERIC_MARK_OPACITY: f64 = 0.35;
+        const BOUND_OFFSET: f64 = 8.0;
 
         let mut path = String::new();
         let mut marks = String::new();
+        let mut bounds = String::new();
         for segment in points.split(Option::is_none) {
             for (number, point) in segment.iter().flatten().enumerate() {
                 let x = self.x(point.x);
@@ -328,12 +351,23 @@ impl PlotArea<'_> {
                     marks += &format!("<path d='M{x:.1} {low:.1}h2h-4h2V{high:.1}h2h-4'/>");
                 }
 
+                if point.is_lower_bound {
+                    bounds += &text(x + BOUND_OFFSET, y - BOUND_OFFSET / 2.0, "middle", "≥");
+                }
+
                 // A point without neighbors would be invisible without a dot.
                 if !self.categories.is_empty() || segment.len() == 1 {
                     marks += &format!("<circle cx='{x:.1}' cy='{y:.1}' r='2.5'/>");
                 }
             }
         }
-        (path, marks)
+
+        let color = style.color;
+        let opacity = if self.categories.is_empty() { NUMERIC_MARK_OPACITY } else { 1.0 };
+        format!(
+            "{}<g stroke='{color}' fill='none' opacity='{opacity}'>{marks}</g>\
+             <g fill='{color}'>{bounds}</g>\n",
+            stroke(&path, style)
+        )
     }
 }

@@ -1,15 +1,17 @@
 //! The results of an experiment: distributions of each metric, as text and as CSV.
 
-use super::clients::{Kind, Request};
+use super::clients::Kind;
 use super::file::without_controls;
-use super::run::{Measurements, Pause};
+use super::run::{Measurements, WarmUp};
 use super::scenario::{Choice, Scenario};
-use super::statistics::{Estimate, Histogram};
+use super::statistics::{Estimate, Histogram, Sample};
+use super::styles::Styles;
 use super::units::{MICROS_PER_MILLI, MICROS_PER_SECOND};
 use super::{Experiment, html, plot};
 use crate::trace::provenance::Provenance;
 use std::fmt;
 use std::io;
+use std::iter::once;
 use std::path::Path;
 
 const VERSION: &str = env!("CARGO_PKG_VERSION");
@@ -22,6 +24,8 @@ const P50_PERMILLE: u64 = 500;
 const P90_PERMILLE: u64 = 900;
 const P99_PERMILLE: u64 = 990;
 const MAX_PERMILLE: u64 = 1_000;
+/// The percentiles of a table or a [`Summary`].
+const PERCENTILES: [u64; 5] = [0, P50_PERMILLE, P90_PERMILLE, P99_PERMILLE, MAX_PERMILLE];
 /// The first columns of each metric's table. Columns of counts follow.
 const FIGURE_COLUMNS: [&str; 7] = ["", "mean", "min", "p50", "p90", "p99", "max"];
 
@@ -46,6 +50,8 @@ pub struct Report {
     pub(super) series: Vec<Series>,
     /// The metrics that any series has values for.
     pub(super) metrics: Vec<Metric>,
+    /// What a reader of the figures must know about the runs.
+    pub(super) remarks: Vec<String>,
 }
 
 /// The distribution of one metric in one scenario with one protocol. Times are in milliseconds,
@@ -59,7 +65,7 @@ pub struct Summary {
     pub count: u64,
     /// The number of requests that timed out. Each has the timeout as its latency.
     pub failed: u64,
-    /// The number of faults after which nothing was committed. They have no value.
+    /// The number of outages that outlasted their run. Each has a lower bound as its value.
     pub unrecovered: u64,
     /// The mean, or 0 without values.
     pub mean: f64,
@@ -89,6 +95,8 @@ pub(super) struct Series {
     /// Their last columns.
     csv_suffix: String,
     distributions: Vec<(Metric, Distribution)>,
+    /// The number of runs with each kind of [`WarmUp`].
+    warm_ups: [u64; 3],
     /// The rows of `runs.csv`.
     rows: String,
 }
@@ -97,10 +105,10 @@ pub(super) struct Series {
 #[derive(Default)]
 pub(super) struct Distribution {
     pub(super) values: Histogram,
-    pub(super) unrecovered: u64,
-    failed: u64,
     /// The mean, p50 and p99 of a run, across the seeds.
     pub(super) per_run: [Estimate; 3],
+    /// Whether each of these was a lower bound in any run.
+    pub(super) has_lower_bound: [bool; 3],
     /// The mean in each interval, across the seeds. Only the metrics of requests have a timeline.
     pub(super) timeline: Vec<Estimate>,
     /// For a latency, the throughput of the same requests.
@@ -118,7 +126,7 @@ pub(super) enum Statistic {
 /// The outcomes of one run's requests of one kind, in total and for each interval of the timeline.
 struct RequestTally {
     /// The latency of each request that was offered in the measured time, in microseconds.
-    latencies: Vec<u64>,
+    latencies: Vec<Sample>,
     failed: u64,
     responses: [u64; INTERVALS],
     latencies_ms: [Estimate; INTERVALS],
@@ -128,10 +136,10 @@ struct RequestTally {
 impl RequestTally {
     /// Sorts the requests of one `kind` into the intervals of the measured time, which follows the
     /// warm-up. A response counts where it arrived, and a latency where its request was issued.
-    fn new(scenario: &Scenario, kind: Kind, requests: &[Request]) -> Self {
+    fn new(scenario: &Scenario, kind: Kind, run: &Measurements) -> Self {
         let timeout = scenario.workload.timeout.0;
         let interval_of = |time: u64| {
-            let since_warmup = time.checked_sub(scenario.warmup.0)?;
+            let since_warmup = time.checked_sub(run.start)?;
             let interval = since_warmup * INTERVALS as u64 / scenario.duration.0;
             usize::try_from(interval).ok().filter(|interval| *interval < INTERVALS)
         };
@@ -143,7 +151,7 @@ impl RequestTally {
             latencies_ms: [Estimate::default(); INTERVALS],
             failure_percentages: [Estimate::default(); INTERVALS],
         };
-        for request in requests.iter().filter(|request| request.kind == kind) {
+        for request in run.requests.iter().filter(|request| request.kind == kind) {
             if let Some(interval) = request.completed_at.and_then(interval_of) {
                 tally.responses[interval] += 1;
             }
@@ -157,7 +165,9 @@ impl RequestTally {
             tally.failure_percentages[interval].add(if has_failed { 100.0 } else { 0.0 });
 
             // A failure counts as the timeout, so that it can't improve any figure.
-            tally.latencies.push(latency.min(timeout));
+            tally
+                .latencies
+                .push(Sample { value: latency.min(timeout), is_lower_bound: has_failed });
             tally.latencies_ms[interval].add(to_millis(latency.min(timeout)));
         }
         tally
@@ -174,7 +184,7 @@ impl Distribution {
     }
 
     /// Adds the values of one run, and returns their mean, p50 and p99.
-    fn add(&mut self, values: impl IntoIterator<Item = u64>) -> Option<[f64; 3]> {
+    fn add(&mut self, values: impl IntoIterator<Item = Sample>) -> Option<[f64; 3]> {
         let mut run = Histogram::default();
         for value in values {
             run.add(value);
@@ -188,6 +198,10 @@ impl Distribution {
         for (estimate, figure) in self.per_run.iter_mut().zip(figures) {
             estimate.add(figure);
         }
+
+        self.has_lower_bound[Statistic::Mean as usize] |= run.lower_bound_count() > 0;
+        self.has_lower_bound[Statistic::P50 as usize] |= run.is_lower_bound(P50_PERMILLE);
+        self.has_lower_bound[Statistic::P99 as usize] |= run.is_lower_bound(P99_PERMILLE);
         Some(figures)
     }
 
@@ -202,15 +216,29 @@ impl Distribution {
     }
 
     fn summary(&self, series: &Series) -> Summary {
+        let lower_bounds = self.values.lower_bound_count();
         Summary {
             series: series.label.clone(),
             count: self.values.count(),
-            failed: self.failed,
-            unrecovered: self.unrecovered,
+            failed: if self.is_latency() { lower_bounds } else { 0 },
+            unrecovered: if self.is_latency() { 0 } else { lower_bounds },
             mean: self.values.mean(),
-            percentiles: [0, P50_PERMILLE, P90_PERMILLE, P99_PERMILLE, MAX_PERMILLE]
-                .map(|permille| self.values.quantile(permille)),
+            percentiles: PERCENTILES.map(|permille| self.values.quantile(permille)),
         }
+    }
+
+    /// Formats the mean and the percentiles of its `summary`, and marks each lower bound with `≥`.
+    fn marked_figures(&self, summary: &Summary) -> Vec<String> {
+        let is_mean_bound = self.values.lower_bound_count() > 0;
+        let are_bounds = PERCENTILES.map(|permille| self.values.is_lower_bound(permille));
+
+        let mut figures = summary.figures();
+        for (figure, is_bound) in figures.iter_mut().zip(once(is_mean_bound).chain(are_bounds)) {
+            if is_bound {
+                figure.insert(0, '≥');
+            }
+        }
+        figures
     }
 }
 
@@ -246,6 +274,7 @@ impl Series {
             seeds: scenario.first_seed..=scenario.first_seed + scenario.seeds - 1,
             interval: scenario.duration.0 as f64 / MICROS_PER_SECOND as f64 / INTERVALS as f64,
             distributions: Vec::new(),
+            warm_ups: [0; 3],
             rows: String::new(),
         }
     }
@@ -269,32 +298,31 @@ impl Series {
     /// Adds the measurements of one run to each metric, and appends the run's row of `runs.csv`.
     /// Metrics take thousandths of their unit: microseconds for `ms`, and bytes for `kB`.
     pub(super) fn add(&mut self, scenario: &Scenario, seed: u64, run: &Measurements) {
+        self.warm_ups[run.warm_up as usize] += 1;
         let pause = self.add_longest_pause(run.longest_pause);
 
-        let failovers = run.failovers.iter().flatten().copied();
-        let unrecovered = run.failovers.iter().filter(|failover| failover.is_none()).count();
+        let failover_max = run.failovers.iter().map(|failover| failover.value).max();
+        let unrecovered = run.failovers.iter().filter(|failover| failover.is_lower_bound).count();
         if !run.failovers.is_empty() {
             let meaning = "From a fault to the first commit of a command proposed after it.";
-            let distribution = self.distribution("failover", "ms", meaning);
-            distribution.add(failovers.clone());
-            distribution.unrecovered += unrecovered as u64;
+            self.distribution("failover", "ms", meaning).add(run.failovers.iter().copied());
         }
 
         let meaning = "The total time per run in which the newest leader is down or has resigned.";
         self.distribution("time without a leader", "ms", meaning).add([run.leaderless]);
 
-        let commands = self.add_requests(scenario, Kind::Command, &run.requests);
+        let commands = self.add_requests(scenario, Kind::Command, run);
         let has_reads = scenario.workload.read_rate > 0;
-        let reads = has_reads.then(|| self.add_requests(scenario, Kind::Read, &run.requests));
+        let reads = has_reads.then(|| self.add_requests(scenario, Kind::Read, run));
 
         let meaning = "The number of leaders that were elected per run.";
         self.distribution("elections", "leaders", meaning)
-            .add([run.elections * THOUSANDTHS_PER_UNIT]);
+            .add([Sample::exact(run.elections * THOUSANDTHS_PER_UNIT)]);
 
         if !(scenario.faults.is_empty() && scenario.steps.is_empty()) {
-            let meaning = "The faults per run that did not begin, mostly for lack of a leader.";
+            let meaning = "The faults per run that did not happen as written. The trace says why.";
             self.distribution(SKIPPED, "faults", meaning)
-                .add([run.skipped_faults * THOUSANDTHS_PER_UNIT]);
+                .add([Sample::exact(run.skipped_faults * THOUSANDTHS_PER_UNIT)]);
         }
 
         let bytes = self.add_traffic(scenario, &run.bytes_to_sites);
@@ -308,9 +336,9 @@ impl Series {
             completed,
             p50,
             p99,
-            failovers.max().map(millis).unwrap_or_default(),
+            failover_max.map(millis).unwrap_or_default(),
             unrecovered.to_string(),
-            millis(run.leaderless),
+            millis(run.leaderless.value),
             run.elections.to_string(),
             bytes.to_string(),
             offered,
@@ -326,30 +354,42 @@ impl Series {
     }
 
     /// Adds one run's longest pause, and returns its two columns of `runs.csv`.
-    fn add_longest_pause(&mut self, pause: Option<Pause>) -> String {
-        let Some(Pause { micros, has_ended }) = pause else { return ",".to_owned() };
+    fn add_longest_pause(&mut self, pause: Option<Sample>) -> String {
+        let Some(pause) = pause else { return ",".to_owned() };
 
         let meaning = "The longest time per run between two commits of commands.";
-        let distribution = self.distribution("longest pause", "ms", meaning);
-        if has_ended {
-            distribution.add([micros]);
-        } else {
-            distribution.unrecovered += 1;
+        self.distribution("longest pause", "ms", meaning).add([pause]);
+        format!("{},{}", to_millis(pause.value), !pause.is_lower_bound)
+    }
+
+    /// Describes the runs whose warm-up was not as planned.
+    fn warm_up_remarks(&self) -> Vec<String> {
+        let runs: u64 = self.warm_ups.iter().sum();
+        let mut remarks = Vec::new();
+        for (kind, what) in [
+            (WarmUp::Extended, "the warm-up was extended, because the first election outlasted it"),
+            (WarmUp::Insufficient, "the cluster had not started when the measurements began"),
+        ] {
+            let count = self.warm_ups[kind as usize];
+            if count > 0 {
+                remarks.push(format!("{}: in {count} of {runs} runs, {what}", self.label));
+            }
         }
-        format!("{},{has_ended}", to_millis(micros))
+        remarks
     }
 
     /// Adds the bytes that one run has sent, in total and to each site. Returns the total.
     fn add_traffic(&mut self, scenario: &Scenario, bytes_to_sites: &[u64]) -> u64 {
         let total: u64 = bytes_to_sites.iter().sum();
         let meaning = "Per run: the commands, and 64 bytes per message. Relaying counts once.";
-        self.distribution("bytes sent", "kB", meaning).add([total]);
+        self.distribution("bytes sent", "kB", meaning).add([Sample::exact(total)]);
 
         if scenario.sites.len() > 1 {
             let sites = scenario.sites.keys().map(|name| without_controls(name));
             for (site, bytes) in sites.zip(bytes_to_sites) {
                 let meaning = "The part of the bytes that is addressed to the site's members.";
-                self.distribution(&format!("bytes sent to {site}"), "kB", meaning).add([*bytes]);
+                self.distribution(&format!("bytes sent to {site}"), "kB", meaning)
+                    .add([Sample::exact(*bytes)]);
             }
         }
         total
@@ -357,9 +397,9 @@ impl Series {
 
     /// Adds one run's requests of one kind. Returns their columns of `runs.csv`: completed, p50,
     /// p99, offered, failed and throughput.
-    fn add_requests(&mut self, scenario: &Scenario, kind: Kind, all: &[Request]) -> [String; 6] {
+    fn add_requests(&mut self, scenario: &Scenario, kind: Kind, run: &Measurements) -> [String; 6] {
         let RequestTally { latencies, failed, responses, latencies_ms, failure_percentages } =
-            RequestTally::new(scenario, kind, all);
+            RequestTally::new(scenario, kind, run);
         let offered = latencies.len() as u64;
         let interval_seconds = self.interval;
 
@@ -375,23 +415,22 @@ impl Series {
         };
 
         let meaning = "From the time a request is due to its response, including elections and \
-                       retries. A failed request counts as the timeout, and ≥ marks a lower bound.";
+                       retries. A failed request counts as the timeout.";
         let latency = self.distribution(latency_name, "ms", meaning);
         let figures = latency.add(latencies);
         latency.add_timeline(latencies_ms.map(Estimate::mean));
-        latency.failed += failed;
         latency.throughput.get_or_insert_default().add(rate);
 
         let meaning = "The responses per second of the measured time, including late ones.";
         let throughput = self.distribution(throughput_name, "1/s", meaning);
-        throughput.add([rate_thousandths]);
+        throughput.add([Sample::exact(rate_thousandths)]);
         throughput.add_timeline(responses.map(|count| Some(count as f64 / interval_seconds)));
 
         let meaning = "The share of a run's requests that got no response within the timeout.";
         let failures = self.distribution(failures_name, "%", meaning);
         if offered > 0 {
             // Round the percentage up, so that a single failure never shows as zero.
-            failures.add([(failed * 100 * THOUSANDTHS_PER_UNIT).div_ceil(offered)]);
+            failures.add([Sample::exact((failed * 100 * THOUSANDTHS_PER_UNIT).div_ceil(offered))]);
         }
         failures.add_timeline(failure_percentages.map(Estimate::mean));
 
@@ -422,6 +461,7 @@ impl Report {
             text: text.clone(),
             provenance: provenance.clone(),
             varied_keys: first.choices.iter().map(|choice| choice.key.clone()).collect(),
+            remarks: series.iter().flat_map(Series::warm_up_remarks).collect(),
             series,
             metrics,
         }
@@ -453,11 +493,12 @@ impl Report {
     #[must_use]
     pub fn plot(&self, metric: &str) -> Option<String> {
         let metric = self.metrics.iter().find(|known| known.name == metric)?;
-        Some(plot::percentiles(
-            metric,
-            &self.summary(&metric.name).collect::<Vec<_>>(),
-            &self.provenance.to_string(),
-        ))
+        let all = self.distributions(&metric.name);
+        let rows: Vec<_> = all.iter().map(|(series, values)| values.summary(series)).collect();
+        let styles = Styles::new(all.iter().map(|(series, _)| series.choices.as_slice()));
+        let colors: Vec<_> =
+            all.iter().map(|(series, _)| styles.of(&series.choices).color).collect();
+        Some(plot::percentiles(metric, &rows, &colors, &self.provenance.to_string()))
     }
 
     /// Returns the table of a metric, beginning with its header.
@@ -465,21 +506,22 @@ impl Report {
         let counts: &[_] = match metric {
             "commit latency" => &["offered", "committed", "failed", "commits/s"],
             "read latency" => &["offered", "served", "failed", "reads/s"],
-            "failover" | "longest pause" => &["recovered", "never"],
+            "failover" | "longest pause" | "time without a leader" => &["values", "ongoing"],
             _ => &["runs"],
         };
         let header = [&FIGURE_COLUMNS, counts].concat();
 
         let rows = self.distributions(metric).into_iter().map(|(series, distribution)| {
             let row = distribution.summary(series);
-            let mut cells = [vec![series.label.clone()], row.figures_with_bounds()].concat();
+            let mut cells =
+                [vec![series.label.clone()], distribution.marked_figures(&row)].concat();
 
             cells.push(row.count.to_string());
             if let Some(throughput) = distribution.throughput.and_then(Estimate::mean) {
                 cells.extend([row.count - row.failed, row.failed].map(|count| count.to_string()));
                 cells.push(plot::figure(throughput));
             }
-            if counts.contains(&"never") {
+            if counts.contains(&"ongoing") {
                 cells.push(row.unrecovered.to_string());
             }
             cells
@@ -537,27 +579,6 @@ impl Summary {
             .map(|value| if self.count == 0 { String::new() } else { plot::figure(value) })
             .collect()
     }
-
-    /// Formats the mean and the percentiles, and marks each lower bound with `≥`.
-    fn figures_with_bounds(&self) -> Vec<String> {
-        let mut figures = self.figures();
-        if self.failed == 0 {
-            return figures;
-        }
-
-        // Failed requests count as the timeout, which is then the maximum. That makes the mean,
-        // and each percentile that has reached the maximum, a lower bound.
-        let (mean, percentiles) = figures.split_first_mut().expect("the mean comes first");
-        mean.insert(0, '≥');
-
-        let [.., max] = self.percentiles;
-        for (figure, value) in percentiles.iter_mut().zip(self.percentiles) {
-            if value >= max {
-                figure.insert(0, '≥');
-            }
-        }
-        figures
-    }
 }
 
 impl fmt::Display for Report {
@@ -578,6 +599,10 @@ impl fmt::Display for Report {
                 }
                 writeln!(f)?;
             }
+        }
+
+        if !self.remarks.is_empty() {
+            writeln!(f, "\n{}", self.remarks.join("\n"))?;
         }
         Ok(())
     }

@@ -34,7 +34,7 @@ pub(super) struct Scenario {
     pub(super) choices: Vec<Choice>,
     pub(super) seeds: u64,
     pub(super) first_seed: u64,
-    /// The time before the measurements, in which the cluster elects its first leader.
+    /// The shortest time before the measurements, in which the cluster elects its first leader.
     pub(super) warmup: Micros,
     pub(super) duration: Micros,
     /// A remark that the report shows, such as a published figure.
@@ -384,6 +384,12 @@ impl Scenario {
         (election_timeout.min / tick.0, (heartbeat / tick.0).max(1))
     }
 
+    /// Returns the longest election timeout, in microseconds.
+    pub(super) fn election_timeout_max(&self) -> u64 {
+        let Timeout { min, max } = self.settings.election_timeout;
+        max.unwrap_or(2 * min)
+    }
+
     /// Returns the site of each member. Ids follow the alphabetical order of the sites.
     pub(super) fn member_sites(&self) -> Vec<&str> {
         let sites = self.sites.iter();
@@ -449,15 +455,23 @@ impl Scenario {
         plan
     }
 
+    /// Returns whether the members of two sites, or of one, reach each other without a relay.
+    pub(super) fn are_linked(&self, site_a: &str, site_b: &str) -> bool {
+        site_a == site_b || self.link_between(site_a, site_b).is_some()
+    }
+
+    fn link_between(&self, site_a: &str, site_b: &str) -> Option<&Link> {
+        let mut links = self.links.values();
+        links.find(|link| link.between == [site_a, site_b] || link.between == [site_b, site_a])
+    }
+
     /// Adds the link between members `a` and `b` to the plan, unless their sites have no link.
     fn connect(&self, plan: &mut Plan, a: u64, site_a: &str, b: u64, site_b: &str) {
-        let joins =
-            |link: &&Link| link.between == [site_a, site_b] || link.between == [site_b, site_a];
         let (delay, bandwidth, loss) = if site_a == site_b {
             let site = &self.sites[site_a];
             (site.delay, site.bandwidth, site.loss)
         } else {
-            let Some(link) = self.links.values().find(joins) else { return };
+            let Some(link) = self.link_between(site_a, site_b) else { return };
             (link.delay, link.bandwidth, link.loss)
         };
         plan.links.push(schedule::Link { from: a, to: b, low: delay.low, high: delay.high });

@@ -5,24 +5,52 @@ use std::collections::BTreeMap;
 const SIGNIFICANT_DIGITS: u32 = 4;
 const THOUSANDTHS_PER_UNIT: f64 = 1e3;
 
+/// One measured value, in thousandths of its unit.
+#[derive(Clone, Copy)]
+pub(super) struct Sample {
+    pub(super) value: u64,
+    /// Whether the measurement ended first, so that the true value is unknown and at least this.
+    pub(super) is_lower_bound: bool,
+}
+
+impl Sample {
+    pub(super) const fn exact(value: u64) -> Self {
+        Self { value, is_lower_bound: false }
+    }
+
+    pub(super) const fn lower_bound(value: u64) -> Self {
+        Self { value, is_lower_bound: true }
+    }
+}
+
 /// A histogram whose memory does not grow with the number of values. Values are added in
 /// thousandths of the unit in which they are returned.
 #[derive(Default)]
 pub(super) struct Histogram {
     /// The number of occurrences of each value, rounded to four significant digits.
     counts: BTreeMap<u64, u64>,
+    /// The part of `counts` that are lower bounds.
+    lower_bounds: BTreeMap<u64, u64>,
     sum: u128,
 }
 
 impl Histogram {
     /// Counts a value. Rounding it to `SIGNIFICANT_DIGITS` bounds the number of buckets.
-    pub(super) fn add(&mut self, value: u64) {
+    pub(super) fn add(&mut self, sample: Sample) {
+        let Sample { value, is_lower_bound } = sample;
         let digits = value.checked_ilog10().unwrap_or(0) + 1;
         let step = 10_u64.pow(digits.saturating_sub(SIGNIFICANT_DIGITS));
         let rounded = (value + step / 2) / step * step;
 
         *self.counts.entry(rounded).or_default() += 1;
+        if is_lower_bound {
+            *self.lower_bounds.entry(rounded).or_default() += 1;
+        }
         self.sum += u128::from(value);
+    }
+
+    pub(super) fn lower_bound_count(&self) -> u64 {
+        self.lower_bounds.values().sum()
     }
 
     pub(super) fn count(&self) -> u64 {
@@ -35,14 +63,35 @@ impl Histogram {
 
     /// Returns the lowest value that at least `permille` thousandths of the values do not exceed.
     pub(super) fn quantile(&self, permille: u64) -> f64 {
-        let mut missing = (self.count() * permille).div_ceil(1_000);
+        self.value_at(self.rank(permille)) as f64 / THOUSANDTHS_PER_UNIT
+    }
+
+    /// Returns whether a quantile would grow if the lower bounds did.
+    pub(super) fn is_lower_bound(&self, permille: u64) -> bool {
+        let rank = self.rank(permille);
+        let quantile = self.value_at(rank);
+        let up_to_quantile =
+            |counts: &BTreeMap<u64, u64>| counts.range(..=quantile).map(|(_, n)| n).sum::<u64>();
+
+        let exact = up_to_quantile(&self.counts) - up_to_quantile(&self.lower_bounds);
+        !self.lower_bounds.is_empty() && exact < rank
+    }
+
+    /// Returns the position of a quantile among the sorted values, from 1.
+    fn rank(&self, permille: u64) -> u64 {
+        (self.count() * permille).div_ceil(1_000).max(1)
+    }
+
+    /// Returns the value with this rank, or 0 without values.
+    fn value_at(&self, rank: u64) -> u64 {
+        let mut missing = rank;
         for (value, count) in &self.counts {
             missing = missing.saturating_sub(*count);
             if missing == 0 {
-                return *value as f64 / THOUSANDTHS_PER_UNIT;
+                return *value;
             }
         }
-        0.0
+        0
     }
 }
 
@@ -94,8 +143,8 @@ mod tests {
     #[test]
     fn quantiles_use_nearest_rank() {
         let mut histogram = Histogram::default();
-        (1..=200).for_each(|value| histogram.add(value * 1_000));
-        histogram.add(1_234_567);
+        (1..=200).for_each(|value| histogram.add(Sample::exact(value * 1_000)));
+        histogram.add(Sample::exact(1_234_567));
         let quantiles = [0, 500, 990, 1_000].map(|permille| histogram.quantile(permille));
         assert_eq!(quantiles, [1.0, 101.0, 199.0, 1_235.0]);
     }

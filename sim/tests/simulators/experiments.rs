@@ -4,6 +4,7 @@
 use crate::scratch;
 use holm_sim::experiment::{Experiment, Report, Subject, Summary};
 use holm_sim::protocol::Holm;
+use std::collections::BTreeSet;
 use std::path::Path;
 use std::process::Command;
 
@@ -166,6 +167,119 @@ fn election_waits_within_the_range_of_the_timeout() {
     let longest: Vec<_> =
         report.summary("time without a leader").map(|row| row.percentiles[4]).collect();
     assert!(longest[0] < 520.0 && longest[1] > 1_000.0, "{report}");
+}
+
+#[test]
+fn first_election_outlasts_the_warm_up_and_is_not_measured() {
+    let text = r#"
+        duration = "1s"
+        sites.a.members = 3
+        settings = { tick = "100ms", election_timeout = "3s" }
+        workload = { rate = 20, timeout = "100ms" }
+        variants = [
+            { name = "default" },
+            { name = "explicit", warmup = "0.5s" },
+            { name = "minutes", settings = { tick = "10s", election_timeout = "2min" } },
+            { name = "reads", workload = { rate = 0, read_rate = 20 } },
+            { name = "idle", workload.rate = 0 },
+        ]"#;
+    let report = run(text, 2);
+
+    for metric in ["time without a leader", "elections", "failed commands", "failed reads"] {
+        assert!(report.summary(metric).all(|row| row.mean == 0.0), "{metric}: {report}");
+    }
+    for series in ["default", "explicit", "minutes"] {
+        assert!(row(&report, "longest pause", series).percentiles[4] < 60.0, "{report}");
+        assert_eq!(row(&report, "commit latency", series).count, 40);
+    }
+    assert!(report.to_string().contains("explicit: in 2 of 2 runs, the warm-up was extended"));
+}
+
+#[test]
+fn cluster_that_never_starts_is_measured_as_down_with_a_remark() {
+    let report = run("duration = \"1s\"\nsites.a = { members = 2, loss = \"100%\" }", 1);
+    let leaderless = row(&report, "time without a leader", "Holm");
+    assert_eq!((leaderless.mean, leaderless.unrecovered), (1_000.0, 1));
+    assert!(report.to_string().contains("in 1 of 1 runs, the cluster had not started"));
+}
+
+#[test]
+fn outage_that_outlasts_the_run_is_a_lower_bound_for_any_client_timeout() {
+    let text = r#"
+        duration = "1s"
+        sites.a.members = 3
+        variants = [
+            { name = "late", faults = "at 0.95s kill member=leader for=1h" },
+            { name = "endless", faults = "at 0.5s kill member=1,2 for=1h" },
+        ]
+        vary.workload.timeout = ["50ms", "20s"]"#;
+    let report = run(text, 2);
+
+    for metric in ["longest pause", "failover"] {
+        let rows: Vec<_> = report.summary(metric).collect();
+        let counts: Vec<_> = rows.iter().map(|row| (row.count, row.unrecovered)).collect();
+        assert_eq!(counts, [(2, 0), (2, 0), (2, 2), (2, 2)], "{report}");
+        assert!((100.0..400.0).contains(&rows[0].mean), "{report}");
+        assert!(rows[2].mean >= 5_500.0 && rows[2].mean == rows[3].mean, "{report}");
+        assert!(report.plot(metric).unwrap().contains("≥, 2 of 2 ongoing"));
+    }
+
+    let words = report.to_string().split_whitespace().collect::<Vec<_>>().join(" ");
+    assert!(words.contains(&format!("20s {}2 2 ", "≥5500 ".repeat(6))), "{report}");
+    let plot = plots(&report, "bounds", "mean failover (ms) against workload.timeout").remove(0);
+    assert_eq!(plot.matches(">≥<").count(), 2, "{plot}");
+}
+
+#[test]
+fn tables_meet_the_obstacles_of_lines() {
+    let text = r#"
+        duration = "1s"
+        sites = { a = {}, b = {}, c = {} }
+        links.ab = { between = ["a", "b"], delay = "5ms" }
+        links.bc = { between = ["b", "c"], delay = "5ms" }
+        vary.faults = [
+            [{ kind = "cut", target = "a", at = "0.5s" }],
+            [{ kind = "cut", target = "a", from = "c", at = "0.5s" }],
+            [{ kind = "cut", target = ["a", "b", "c"], at = "0.5s" }],
+            [{ kind = "kill", target = 1, at = "0s" }, { kind = "kill", target = 1, at = "0.9s" }],
+        ]"#;
+    let report = run(text, 1);
+
+    let skipped: Vec<_> = report.summary("skipped faults").map(|row| row.mean).collect();
+    let failovers: Vec<_> = report.summary("failover").map(|row| row.count).collect();
+    assert_eq!((skipped, failovers), (vec![0.0, 1.0, 1.0, 1.0], vec![1, 1]));
+}
+
+/// Returns the plots in the report's page whose title ends with `title`.
+fn plots(report: &Report, directory: &str, title: &str) -> Vec<String> {
+    let directory = scratch::directory().join(directory);
+    report.write(&directory).unwrap();
+
+    let page = std::fs::read_to_string(directory.join("report.html")).unwrap();
+    let all = page.split("<svg").map(|rest| rest.split("</svg>").next().unwrap().to_owned());
+    all.filter(|plot| plot.contains(&format!("{title}</title>"))).collect()
+}
+
+#[test]
+fn plots_have_a_style_for_each_setting_and_end_at_100_percent() {
+    let text = r#"
+        duration = "1s"
+        sites.a.members = 3
+        faults = [{ kind = "kill", target = [1, 2], at = "0s..0.9s" }]
+        vary.workload = { bytes = [8, 16, 32, 64], timeout = ["10ms", "20ms"] }"#;
+    let report = run(text, 3);
+    let plots = plots(&report, "styles", "failed commands (%) against time after the warm-up (s)");
+    let [plot] = &plots[..] else { panic!("{} plots", plots.len()) };
+
+    let values = |attribute: &str| -> BTreeSet<_> {
+        let lines = plot.split("<path").filter(|path| path.contains('L'));
+        lines.filter_map(|path| path.split(attribute).nth(1)?.split('\'').next()).collect()
+    };
+    assert_eq!([values(" stroke='").len(), values(" stroke-dasharray='").len()], [4, 2]);
+
+    let labels = plot.split("text-anchor='end'>").skip(1);
+    let ticks: Vec<_> = labels.filter_map(|rest| rest.split('<').next()).collect();
+    assert_eq!(ticks, ["0", "20", "40", "60", "80", "100"]);
 }
 
 #[test]

@@ -8,6 +8,7 @@ mod check;
 mod core;
 mod experiments;
 mod jepsen;
+mod metrics;
 mod node;
 mod protocols;
 mod restarts;

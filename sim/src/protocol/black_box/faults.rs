@@ -47,7 +47,7 @@ pub(crate) fn generate(seed: u64) -> Plan {
 
 impl<P: Protocol> Cluster<P> {
     /// Begins an action now, and schedules its end.
-    pub(crate) fn begin(&mut self, action: Action) -> Result<(), Violation> {
+    pub(super) fn begin(&mut self, action: Action) -> Result<(), Violation> {
         self.actions += 1;
         let number = self.actions;
         self.trace.begin_step(self.now, number, &Step::from(action.clone()));
