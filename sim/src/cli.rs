@@ -54,19 +54,7 @@ enum Command {
         seeds: std::ops::Range<u64>,
     },
     /// Measure Holm's core in the scenarios of a TOML file, and write CSV files and an HTML report.
-    Experiment {
-        /// The experiment file.
-        file: PathBuf,
-        /// Output directory [default: the file's name without `.toml`, in the current directory].
-        #[arg(long)]
-        out: Option<PathBuf>,
-        /// Instead of the report, write the trace of this seed, as JSON and for the trace viewer.
-        #[arg(long, value_name = "SEED")]
-        view: Option<u64>,
-        /// The scenario to view, by its name or its number from 1.
-        #[arg(long, requires = "view")]
-        scenario: Option<String>,
-    },
+    Experiment(experiment::Options),
     /// Enable each mutation (injected bug) in turn, and print which checker catches it and after
     /// how many seeds.
     #[cfg(feature = "mutations")]
@@ -124,7 +112,7 @@ impl Cli {
     /// Dispatches the parsed subcommand.
     pub(crate) fn run(self) -> CommandResult {
         // The other commands have the provenance in their results.
-        if !matches!(self.command, Command::Shared(_) | Command::Experiment { .. }) {
+        if !matches!(self.command, Command::Shared(_) | Command::Experiment(_)) {
             eprintln!("{}", cli::provenance());
         }
 
@@ -134,9 +122,7 @@ impl Cli {
             Command::Search { seed, runs, jobs, out } => search::search(seed, runs, jobs, &out),
             #[cfg(madsim)]
             Command::Couriers { seeds } => couriers::sweep(seeds),
-            Command::Experiment { file, out, view, scenario } => {
-                experiment::run(&file, out, view, scenario.as_deref())
-            }
+            Command::Experiment(options) => experiment::run(options),
             #[cfg(feature = "mutations")]
             Command::Mutants {
                 seeds,

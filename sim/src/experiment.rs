@@ -61,6 +61,8 @@ pub struct Experiment {
     /// One scenario for each combination of the varied settings, with its name.
     scenarios: Vec<(String, Scenario)>,
     provenance: Provenance,
+    #[cfg(feature = "mutations")]
+    mutation: Option<holm_raft_core::Mutation>,
 }
 
 /// A protocol to measure.
@@ -131,6 +133,28 @@ impl Experiment {
         self
     }
 
+    /// Switches on a mutation of Holm's Raft core in all runs, by its name in any case.
+    ///
+    /// # Errors
+    /// Fails if the core has no such mutation.
+    #[cfg(feature = "mutations")]
+    #[doc(hidden)]
+    pub fn with_mutation(mut self, name: &str) -> Result<Self, String> {
+        let all = holm_raft_core::Mutation::ALL;
+        let names: Vec<_> = all.iter().map(|mutation| format!("{mutation:?}")).collect();
+        let Some(index) = names.iter().position(|known| known.eq_ignore_ascii_case(name)) else {
+            return Err(format!(
+                "an experiment runs only the Raft core, which has no mutation `{name}`; write one \
+                 of {}",
+                names.join(", ")
+            ));
+        };
+
+        self.mutation = Some(all[index]);
+        self.provenance.mutation = Some(names[index].clone());
+        Ok(self)
+    }
+
     /// Returns the names of the scenarios, in the order of the report.
     pub fn scenarios(&self) -> impl Iterator<Item = &str> {
         self.scenarios.iter().map(|(name, _)| name.as_str())
@@ -145,7 +169,7 @@ impl Experiment {
         trace.provenance = self.provenance.clone();
 
         // A violation becomes the last line of the trace.
-        let _ = (subject.measure)(scenario, seed, &mut trace);
+        let _ = self.measure(&subject, scenario, seed, &mut trace);
         Some(trace)
     }
 
@@ -163,6 +187,7 @@ impl Experiment {
             .with_finish(indicatif::ProgressFinish::AndClear);
 
         let mut all = Vec::new();
+        let mut was_mutated = false;
         for (name, scenario) in &self.scenarios {
             for subject in subjects {
                 let mut series =
@@ -173,44 +198,73 @@ impl Experiment {
                 let end = scenario.first_seed + scenario.seeds;
                 for first in (scenario.first_seed..end).step_by(BATCH_SEEDS.into()) {
                     let seeds = first..end.min(first + u64::from(BATCH_SEEDS));
-                    for (seed, result) in measure_in_parallel(subject, scenario, seeds, &bar) {
+                    for (seed, result) in self.measure_in_parallel(subject, scenario, seeds, &bar) {
                         let failed =
                             |violation| FailedRun { series: series.label.clone(), seed, violation };
                         let measurements = result.map_err(failed)?;
                         series.add(scenario, seed, &measurements);
+                        was_mutated |= measurements.was_mutated;
                     }
                 }
                 all.push(series);
             }
         }
-        Ok(Report::new(self, all))
+
+        let mut report = Report::new(self, all);
+        if let Some(name) = &self.provenance.mutation
+            && !was_mutated
+        {
+            report.remarks.push(format!("{name} had no effect, because no run reached its code"));
+        }
+        Ok(report)
     }
-}
 
-/// Runs `scenario` with the protocol `subject` for each seed, on all processor cores. Returns the
-/// results in seed order, so that the report does not depend on the threads' timing.
-fn measure_in_parallel(
-    subject: &Subject,
-    scenario: &Scenario,
-    seeds: std::ops::Range<u64>,
-    bar: &ProgressBar,
-) -> Vec<(u64, Result<Measurements, Violation>)> {
-    let next = AtomicU64::new(seeds.start);
-    let work = || {
-        let claimed = std::iter::repeat_with(|| next.fetch_add(1, Ordering::Relaxed));
-        let results = claimed.take_while(|seed| seeds.contains(seed)).map(|seed| {
-            let result = (subject.measure)(scenario, seed, &mut Trace::default());
-            bar.inc(1);
-            (seed, result)
+    /// Runs one seed. A mutation applies only to the thread that enables it, so each run does that.
+    fn measure(
+        &self,
+        subject: &Subject,
+        scenario: &Scenario,
+        seed: u64,
+        trace: &mut Trace,
+    ) -> Result<Measurements, Violation> {
+        #[cfg(feature = "mutations")]
+        if self.mutation.is_some() {
+            let run = || (subject.measure)(scenario, seed, trace);
+            let (result, times_reached) = holm_raft_core::with_mutation(self.mutation, run);
+            return Ok(Measurements { was_mutated: times_reached > 0, ..result? });
+        }
+        (subject.measure)(scenario, seed, trace)
+    }
+
+    /// Runs `scenario` with the protocol `subject` for each seed, on all processor cores. Returns
+    /// the results in seed order, so that the report does not depend on the threads' timing.
+    fn measure_in_parallel(
+        &self,
+        subject: &Subject,
+        scenario: &Scenario,
+        seeds: std::ops::Range<u64>,
+        bar: &ProgressBar,
+    ) -> Vec<(u64, Result<Measurements, Violation>)> {
+        let next = AtomicU64::new(seeds.start);
+        let work = || {
+            let claimed = std::iter::repeat_with(|| next.fetch_add(1, Ordering::Relaxed));
+            let results = claimed.take_while(|seed| seeds.contains(seed)).map(|seed| {
+                let result = self.measure(subject, scenario, seed, &mut Trace::default());
+                bar.inc(1);
+                (seed, result)
+            });
+            results.collect::<Vec<_>>()
+        };
+
+        let mut results: Vec<_> = std::thread::scope(|scope| {
+            let cores = std::thread::available_parallelism().map_or(1, usize::from);
+            let threads: Vec<_> = (0..cores).map(|_| scope.spawn(work)).collect();
+            threads
+                .into_iter()
+                .flat_map(|thread| thread.join().expect("runs catch panics"))
+                .collect()
         });
-        results.collect::<Vec<_>>()
-    };
-
-    let mut results: Vec<_> = std::thread::scope(|scope| {
-        let cores = std::thread::available_parallelism().map_or(1, usize::from);
-        let threads: Vec<_> = (0..cores).map(|_| scope.spawn(work)).collect();
-        threads.into_iter().flat_map(|thread| thread.join().expect("runs catch panics")).collect()
-    });
-    results.sort_by_key(|(seed, _)| *seed);
-    results
+        results.sort_by_key(|(seed, _)| *seed);
+        results
+    }
 }

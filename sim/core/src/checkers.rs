@@ -47,17 +47,18 @@ const GUARANTEES: [&str; 8] = [
 ];
 
 /// Switches off all checkers in this process except those of the guarantees. A run then continues
-/// past a broken rule until harm is done. Has an effect only with the feature `mutations`.
+/// past a broken rule until harm is done.
 pub static GUARANTEES_ONLY: AtomicBool = AtomicBool::new(false);
 
 /// Whether violations of `checker` are ignored. The liveness checker stays on, because it ends a
 /// run that makes no progress, and so does the checker of the schedule itself.
 pub fn is_off(checker: &str) -> bool {
-    if !cfg!(feature = "mutations") || ["liveness", deviation::CHECKER].contains(&checker) {
+    if ["liveness", deviation::CHECKER].contains(&checker) {
         return false;
     }
 
-    (SPECIFICATION_ONLY.get().is_some() && checker != SPECIFICATION)
+    let is_specification_only = cfg!(feature = "mutations") && SPECIFICATION_ONLY.get().is_some();
+    (is_specification_only && checker != SPECIFICATION)
         || (GUARANTEES_ONLY.load(Ordering::Relaxed) && !GUARANTEES.contains(&checker))
 }
 

@@ -1,24 +1,45 @@
 //! The subcommand `experiment`.
 
 use super::CommandResult;
+use clap::Args;
 use holm_sim::experiment::{Experiment, Subject};
 use holm_sim::protocol::Holm;
 use holm_sim_core::cli::print;
 use holm_sim_core::cli::provenance;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::ExitCode;
 
-/// Runs the experiment in `file` on Holm's core, prints the summary and writes the report. With
-/// a seed to `view`, writes the trace of that seed in `scenario` (a name or a number) instead.
-/// `out` is the output directory, by default named after `file`.
-pub(super) fn run(
-    file: &Path,
+#[derive(Args)]
+pub(super) struct Options {
+    /// The experiment file.
+    file: PathBuf,
+    /// Output directory [default: the file's name without `.toml`, in the current directory].
+    #[arg(long)]
     out: Option<PathBuf>,
+    /// Instead of the report, write the trace of this seed, as JSON and for the trace viewer.
+    #[arg(long, value_name = "SEED")]
     view: Option<u64>,
-    scenario: Option<&str>,
-) -> CommandResult {
-    let experiment = Experiment::read(file).map_err(|error| error.to_string())?;
+    /// The scenario to view, by its name or its number from 1.
+    #[arg(long, requires = "view")]
+    scenario: Option<String>,
+    /// Enable the mutation (injected bug) of the Raft core with this name.
+    #[cfg(feature = "mutations")]
+    #[arg(long, value_name = "NAME")]
+    mutation: Option<String>,
+}
+
+/// Runs an experiment on Holm's core, prints the summary and writes the report. With a seed to
+/// view, writes the trace of that seed instead.
+pub(super) fn run(options: Options) -> CommandResult {
+    let Options { file, out, view, scenario, .. } = options;
+    let experiment = Experiment::read(&file).map_err(|error| error.to_string())?;
     let experiment = experiment.with_commit(provenance().keys().commit);
+    #[cfg(feature = "mutations")]
+    let experiment = match &options.mutation {
+        Some(name) => experiment.with_mutation(name)?,
+        None => experiment,
+    };
+
     let out = out.unwrap_or_else(|| file.file_stem().unwrap_or_default().into());
     let unwritable = |error| format!("cannot write to {}: {error}; choose --out", out.display());
 
@@ -27,7 +48,7 @@ pub(super) fn run(
 
     let holm = Subject::of::<Holm>();
     if let Some(seed) = view {
-        let index = find_scenario(&experiment, scenario)?;
+        let index = find_scenario(&experiment, scenario.as_deref())?;
         let trace = experiment.trace(holm, index, seed).expect("the scenario exists").json();
         let page = holm_sim::view::page(&trace).map_err(|error| error.to_string())?;
 

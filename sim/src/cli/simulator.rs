@@ -84,9 +84,10 @@ impl Simulator for AnySimulator {
     }
 
     fn run(&self, schedule: &AnySchedule, tracing: Tracing) -> Result<Outcome, String> {
+        self.options.select_checkers();
+
         #[cfg(feature = "mutations")]
         if let Some(name) = &self.options.mutation {
-            self.options.select_checkers();
             return super::mutants::replay(name, schedule, tracing);
         }
 

@@ -65,6 +65,8 @@ pub(super) fn parse(text: &str) -> Result<Experiment, FileError> {
         title: without_controls(head.title.as_deref().unwrap_or("Experiment")),
         description: head.description,
         provenance: Provenance::default(),
+        #[cfg(feature = "mutations")]
+        mutation: None,
         text: text.replace("\r\n", "\n"),
         scenarios: combinations.into_iter().map(build_scenario).collect::<Result<_, _>>()?,
     })

@@ -453,7 +453,7 @@ impl Report {
         // List these first, even if the first scenario lacks them.
         metrics.sort_by_key(|metric| (metric.name != "longest pause", metric.name != "failover"));
 
-        let Experiment { title, description, text, provenance, scenarios } = experiment;
+        let Experiment { title, description, text, provenance, scenarios, .. } = experiment;
         let (_, first) = &scenarios[0];
         Self {
             title: title.clone(),

@@ -38,6 +38,8 @@ pub(super) struct Measurements {
     pub(super) elections: u64,
     /// The bytes sent to the members of each site, in the order of the sites.
     pub(super) bytes_to_sites: Vec<u64>,
+    /// Whether the run has executed the code of a mutation.
+    pub(super) was_mutated: bool,
 }
 
 /// Whether a run's warm-up has covered the first election.
@@ -233,6 +235,7 @@ impl<'a, P: Protocol> Run<'a, P> {
             leaderless,
             elections: observer.elections.values().filter(|(_, time)| *time > start).count() as u64,
             bytes_to_sites: self.scenario.sites.keys().map(bytes_to).collect(),
+            was_mutated: false,
         }
     }
 }

@@ -283,6 +283,35 @@ fn plots_have_a_style_for_each_setting_and_end_at_100_percent() {
 }
 
 #[test]
+#[cfg(feature = "mutations")]
+fn mutation_applies_to_every_run_and_is_named() {
+    let text = "seeds = 8\nduration = \"1s\"\nsites.a.members = 3";
+    let mutated = |name| Experiment::parse(text).unwrap().with_mutation(name);
+    let holm = Subject::of::<Holm>();
+
+    let experiment = mutated("commitwaitsforheartbeat").unwrap();
+    let report = experiment.run(&[holm]).unwrap();
+    let [.., most_bytes] = row(&report, "bytes sent", "Holm").percentiles;
+    assert!(most_bytes < row(&run(text, 8), "bytes sent", "Holm").percentiles[0]);
+    assert!(report.to_string().contains("mutation CommitWaitsForHeartbeat\n"));
+    assert!(!report.to_string().contains("had no effect"));
+
+    let trace = experiment.trace(holm, 0, 0).unwrap().json();
+    assert!(trace.contains("CommitWaitsForHeartbeat") && !trace.contains(r#""committed""#));
+
+    let unreached = mutated("TransferIgnored").unwrap().run(&[holm]).unwrap();
+    assert!(unreached.to_string().contains("TransferIgnored had no effect"));
+    assert!(mutated("Unknown").is_err());
+}
+
+#[test]
+fn guarantees_only_needs_no_mutation() {
+    let mut command = Command::new(env!("CARGO_BIN_EXE_holm-sim"));
+    let output = command.args(["run", "--seed", "1", "--guarantees-only"]).output().unwrap();
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+}
+
+#[test]
 fn witness_is_sent_no_commands() {
     let report = run(include_str!("../../experiments/witness.toml"), 4);
     let to_cloud = |series| row(&report, "bytes sent to cloud", series).percentiles[4];

@@ -1,7 +1,6 @@
 //! [`Simulator`]: what the subcommands need from a simulator, and the core simulator's version.
 
 use super::CommandResult;
-#[cfg(feature = "mutations")]
 use crate::checkers::GUARANTEES_ONLY;
 use crate::common::schedule::file::ScheduleFile;
 use crate::core_sim::run_plan;
@@ -80,15 +79,14 @@ pub struct RunOptions {
     #[cfg(feature = "mutations")]
     #[arg(long, value_name = "NAME")]
     pub mutation: Option<String>,
-    /// Continue past the broken rule until a guarantee fails, as when a term has two leaders.
-    #[cfg(feature = "mutations")]
-    #[arg(long, requires = "mutation")]
+    /// Check only Raft's guarantees, such as one leader per term, and not Holm's own rules; for a
+    /// mutation or a changed protocol.
+    #[arg(long)]
     guarantees_only: bool,
 }
 
-#[cfg(feature = "mutations")]
 impl RunOptions {
-    /// Selects the checkers for a run with a mutation.
+    /// Selects the checkers for the runs of this process.
     pub fn select_checkers(&self) {
         GUARANTEES_ONLY.store(self.guarantees_only, std::sync::atomic::Ordering::Relaxed);
     }
@@ -111,11 +109,11 @@ impl Simulator for RunOptions {
     }
 
     fn run(&self, plan: &Plan, tracing: Tracing) -> Result<Outcome, String> {
+        self.select_checkers();
         let run = || run_plan(plan.clone(), tracing);
 
         #[cfg(feature = "mutations")]
         if let Some(name) = &self.mutation {
-            self.select_checkers();
             let (outcome, _) = crate::mutations::Mutation::named(name)?.enable(run);
             return Ok(outcome);
         }
