@@ -45,7 +45,8 @@ pub(super) fn render(report: &Report) -> String {
          time show the mean across the seeds, with its 95% confidence interval. The sign ≥ marks \
          a lower bound: an outage has outlasted its run, or a request has timed out.</p>\n\
          {}<h2>Runs</h2>\n<p>To open a run of Holm in the trace viewer: \
-         <code>holm-sim experiment FILE --scenario NAME --view SEED{mutation}</code></p>\n<ul>{}</ul>\n\
+         <code>holm-sim experiment FILE --scenario NAME --view SEED{mutation}</code></p>\n\
+         <ul>{}</ul>\n\
          <h2>The experiment file</h2>\n<pre>{}</pre>\n</html>\n",
         introduction.concat(),
         sections.concat(),
