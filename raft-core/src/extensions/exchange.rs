@@ -28,7 +28,7 @@ pub use report::Report;
 pub use rollback::Rollback;
 
 use crate::mutation::bug;
-use crate::probe::Probe;
+use crate::probe::{Probe, Unhandled};
 use crate::protocol::deadline::{NEXT_TICK, NO_DEADLINE};
 use crate::protocol::raft::{Core, Raft};
 use crate::vocabulary::{
@@ -184,20 +184,22 @@ impl Raft {
         self.compare_history(from, report);
     }
 
-    /// Returns whether the protocol may handle the message now, given what is known about rollbacks
-    /// and divergence.
-    pub(crate) fn screen_message(&mut self, message: &Message) -> bool {
-        if !self.admit(message) {
-            return false;
-        }
+    /// Checks that the protocol may handle the message now, given what is known about rollbacks and
+    /// divergence.
+    pub(crate) fn screen_message(&mut self, message: &Message) -> Result<(), Unhandled> {
+        self.admit(message)?;
 
         // A diverged member only keeps track of the leader, and must not depose it.
-        !self.core.has_diverged()
-            || (message.term >= self.core.term && message.body.is_from_leader())
+        let is_from_current_leader =
+            message.term >= self.core.term && message.body.is_from_leader();
+        if self.core.has_diverged() && !is_from_current_leader {
+            return Err(Unhandled::Diverged);
+        }
+        Ok(())
     }
 
     /// Handles a message from a leader whose history may differ, without accepting its content.
-    pub(crate) fn on_unverified_leader(&mut self, message: &Message) {
+    pub(crate) fn on_unverified_leader(&mut self, message: &Message) -> Unhandled {
         // A read index from another history means nothing in this log, so refuse the read.
         if let Body::ReadAt { boot, number, .. } = message.body {
             self.core.on_read_at(boot, number, None);
@@ -205,33 +207,33 @@ impl Raft {
             self.on_leader_contact(message.from);
         }
 
-        if !self.core.has_diverged() {
-            self.request_report(message.from);
+        if self.core.has_diverged() {
+            return Unhandled::Diverged;
         }
+        self.request_report(message.from);
+        Unhandled::Unverified
     }
 
-    /// Returns whether the message may be handled now. An election message may be held until later.
-    fn admit(&mut self, message: &Message) -> bool {
+    /// Checks that the message may be handled now. An election message may be held until later.
+    fn admit(&mut self, message: &Message) -> Result<(), Unhandled> {
         let core = &self.core;
         let from = message.from;
         let body = &message.body;
         if !core.exchange.is_on {
-            return true;
+            return Ok(());
         }
 
         // A member with a reverted disk could vote twice, or help to overwrite committed entries.
         if core.is_rolled_back(from) || core.is_rolled_back(message.to) {
-            return false;
+            return Err(Unhandled::RolledBack);
         }
 
         // `advance_exchange` tries again once the sender's check has made progress.
         if body.is_for_election() && !core.counts_in_elections(from) {
-            let Some(connection) = self.core.exchange.connections.get_mut(&from) else {
-                return false;
-            };
-            connection.held = Some(message.clone());
+            let connection = self.core.exchange.connections.get_mut(&from);
+            connection.ok_or(Unhandled::NotConnected)?.held = Some(message.clone());
             self.core.exchange.may_be_pending = true;
-            return false;
+            return Err(Unhandled::Held);
         }
 
         // A peer with another history must neither lead this member nor depose its leader.
@@ -239,7 +241,7 @@ impl Raft {
         let affects_leader = body.is_from_leader() || deposes_leader;
         if affects_leader && !core.exchange.agrees_with(from) && !core.has_diverged() {
             self.request_report(from);
-            return false;
+            return Err(Unhandled::Unverified);
         }
 
         // Remember each vote, in case the voter forgets it. A candidate has voted for itself.
@@ -248,7 +250,7 @@ impl Raft {
             Body::Voted(Ballot::Granted) => self.core.record_vote(from, message.term, message.to),
             _ => {}
         }
-        true
+        Ok(())
     }
 
     /// Advances the timers of the exchange by one tick.
@@ -286,7 +288,7 @@ impl Raft {
             // `admit` holds the message again if it still may not count.
             if let Some(message) = held {
                 observe(Probe::Releasing(self, &message));
-                self.on_message(message);
+                observe(Probe::Screened(self.on_message(message)));
                 observe(Probe::Stepped(self));
             }
         }

@@ -44,7 +44,7 @@ impl Raft {
             Input::Clock { now } => self.update_clock(now),
 
             // The network.
-            Input::Message(message) => self.on_message(message),
+            Input::Message(message) => observe(Probe::Screened(self.on_message(message))),
             Input::Control { from, data } => self.on_control(from, &data),
             Input::Substitute { from, report } => self.receive_report(from, &report),
             Input::Connected(peer) => self.on_connected(peer),

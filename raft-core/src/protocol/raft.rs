@@ -7,7 +7,7 @@ use crate::extensions::{
     Backoff, Disk, Exchange, Peers, Preference, Promise, Repair, Timeouts, WritePacing,
 };
 use crate::mutation::bug;
-use crate::probe::Probe;
+use crate::probe::{Probe, Unhandled};
 use crate::protocol::election::{Candidate, PreCandidate};
 use crate::protocol::idle_time::IdleTime;
 use crate::protocol::install_snapshot::{PendingChunk, SnapshotReceiver};
@@ -243,16 +243,11 @@ impl Raft {
     /// Validates a message, applies the term rules of §5.1, and dispatches the message. Normally a
     /// higher term makes this member a follower, and a message of a lower term is rejected. Terms
     /// of messages are compared only here.
-    pub(crate) fn on_message(&mut self, message: Message) {
-        if let Err(reason) = self.core.validate(&message) {
-            self.core.dropped.count(reason);
-            return;
-        }
+    pub(crate) fn on_message(&mut self, message: Message) -> Result<(), Unhandled> {
+        self.core.validate(&message).inspect_err(|reason| self.core.dropped.count(*reason))?;
 
         // Drop or hold back the message if a reverted disk may be involved.
-        if !self.screen_message(&message) {
-            return;
-        }
+        self.screen_message(&message)?;
 
         if message.term > self.core.term {
             match message.body {
@@ -261,14 +256,14 @@ impl Raft {
                 // Leader stickiness: shortly after contact with a leader, or after a restart,
                 // ignore the vote request and its term, unless the request stems from a leadership
                 // transfer.
-                Body::Vote { cause, .. } if self.has_promised(cause) => return,
+                Body::Vote { cause, .. } if self.has_promised(cause) => return Ok(()),
                 _ => self.become_follower(message.term, None),
             }
         } else if message.term < self.core.term && !message.body.is_refused_pre_vote() {
             // The message is stale. A refused pre-vote is exempt: it carries the voter's own term,
             // which may be lower, and must still count against the pre-candidate.
             self.core.respond_to_stale(&message);
-            return;
+            return Ok(());
         }
 
         // The consistency check is sound only if the leader's log has the same origin as this one.
@@ -276,10 +271,11 @@ impl Raft {
             && message.body.is_from_leader()
             && !self.core.accept_leader(message.from)
         {
-            return self.on_unverified_leader(&message);
+            return Err(self.on_unverified_leader(&message));
         }
 
         self.dispatch(message);
+        Ok(())
     }
 
     /// Passes a message of the current term, or a pre-vote message of any term, to the handler for

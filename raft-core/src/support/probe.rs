@@ -4,6 +4,7 @@
 
 mod view;
 
+use crate::vocabulary::DropReason;
 use crate::{
     Configuration, Entry, Index, Input, LogTime, MemberId, Message, NodeId, Output, Persist, Raft,
     StatusSummary,
@@ -47,6 +48,8 @@ pub enum Probe<'a> {
     Handling(&'a Raft, &'a Input),
     /// The core is about to handle an election message that it has held back.
     Releasing(&'a Raft, &'a Message),
+    /// The core has passed that event's message to the protocol's rules, or has not.
+    Screened(Result<(), Unhandled>),
     /// The core may have taken a step of the protocol.
     Stepped(&'a Raft),
     /// The core's connections, polls or bounds may have changed.
@@ -139,6 +142,37 @@ pub enum Probe<'a> {
         exchange: u64,
         number: u64,
     },
+}
+
+/// The reason why a message does not reach the protocol's rules.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Unhandled {
+    /// It is addressed to another incarnation.
+    Misdirected,
+    /// It is a response or a forwarded request from outside the configuration.
+    NonMember,
+    /// No correct member sends it.
+    Impossible,
+    /// The disk of its sender or its receiver was reverted.
+    RolledBack,
+    /// The receiver's history contradicts that of a leader.
+    Diverged,
+    /// It is an election message from a peer without a connection.
+    NotConnected,
+    /// It is an election message that waits for the check of its sender, and may count later.
+    Held,
+    /// The receiver has not compared its history with the sender's.
+    Unverified,
+}
+
+impl From<DropReason> for Unhandled {
+    fn from(reason: DropReason) -> Self {
+        match reason {
+            DropReason::Misdirected => Self::Misdirected,
+            DropReason::NonMember => Self::NonMember,
+            DropReason::Impossible => Self::Impossible,
+        }
+    }
 }
 
 /// Something that a member sends or attempts at a documented rate, with the peer concerned.

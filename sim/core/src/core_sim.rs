@@ -27,6 +27,7 @@ mod iteration;
 mod liveness;
 mod measurements;
 mod member;
+mod member_trace;
 #[doc(hidden)]
 pub mod network;
 mod operators;
@@ -134,6 +135,8 @@ enum SimEvent {
 struct InTransit {
     packet: packet::Packet,
     from: usize,
+    /// The process of that member.
+    sender: connections::Process,
     to: usize,
     id: u64,
 }

@@ -3,6 +3,8 @@
 //! A [`Trace`] holds one [`Line`] per event, in time order. It can be formatted as JSON lines, as
 //! text in columns, or as a ShiViz log. The same schedule always produces the same trace.
 
+#[doc(hidden)]
+pub mod arrivals;
 pub(crate) mod details;
 mod format;
 #[doc(hidden)]
@@ -86,12 +88,12 @@ pub enum TraceEvent {
         /// The message's content, apart from its kind and term.
         says: String,
     },
-    /// A message arrived.
+    /// A message has reached the rules of its receiver's protocol.
     Delivered {
         /// The message's number.
         id: u64,
     },
-    /// A message did not arrive: it was lost in transit, or its receiver was not running.
+    /// A message was lost in transit, or its receiver was not running or has discarded it.
     Lost {
         /// The message's number; 0 if the message was never sent.
         id: u64,

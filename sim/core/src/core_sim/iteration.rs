@@ -2,15 +2,15 @@
 //! checkers after each iteration. Also starts and stops the members' processes.
 
 use super::member::{Effects, Power, StopReason};
+use super::member_trace::{configuration_event, vote_of};
 use super::packet::Packet;
 use super::{DiskJob, InTransit, SimEvent, Simulation, network};
 use crate::checkers::{Check, Violation, membership};
 use crate::common::active_member;
 use crate::common::units::MILLISECOND;
-use crate::trace::details::Voting;
-use crate::trace::{State, TraceEvent};
-use holm_raft_core::probe::View;
-use holm_raft_core::{Body, Configuration, Index, Input, MemberRole, Message, Raft};
+use crate::trace::TraceEvent;
+use crate::trace::arrivals::Arrival;
+use holm_raft_core::{Body, Index, Input, Message};
 
 /// The least and the greatest delay before a crashed process is restarted.
 const RESTART_DELAYS: [u64; 2] = [50 * MILLISECOND, 300 * MILLISECOND];
@@ -34,12 +34,13 @@ impl Simulation {
         let _scope = active_member::enter(member_idx);
         let now = self.members[member_idx].clock.millis(self.now);
         self.schedule_tick(member_idx);
-        self.update_connections(member_idx);
+        self.update_connections(member_idx, None);
         self.broadcast_match_indexes(member_idx);
         self.measure_links(member_idx);
         self.receive_announcements(member_idx);
         self.members[member_idx].tick(now);
         self.announce(member_idx);
+        self.trace_arrivals(member_idx);
 
         // Most ticks cause no work, so skip the iteration unless one is needed.
         if self.members[member_idx].has_work() {
@@ -82,22 +83,33 @@ impl Simulation {
             return;
         }
 
-        let in_transit = self.in_transit.remove(slot);
-        if self.members[to].is_up() {
-            let _scope = active_member::enter(to);
-            self.update_connections(to);
+        if !self.members[to].is_up() {
+            return self.lose_in_transit(slot);
         }
-        if !self.members[to].is_up() || !self.passes_rollbacks(&in_transit) {
-            self.trace.record(self.now, || in_transit.lost_event());
-            return;
+
+        // The packet still counts as in transit, which keeps its connection open.
+        let _scope = active_member::enter(to);
+        self.update_connections(to, Some(self.in_transit.get(slot).sender));
+        self.trace_arrivals(to);
+
+        let in_transit = self.in_transit.remove(slot);
+        let arrival = in_transit.arrival();
+        if !self.passes_rollbacks(&in_transit) {
+            let why = "its connection ended with a reverted disk";
+            return self.trace.record(self.now, || arrival.lost(why));
         }
 
         if let Some(connection) = self.members[to].connections.get_mut(in_transit.from) {
             connection.heard_at = self.now;
         }
 
-        let _scope = active_member::enter(to);
-        self.trace.record(self.now, || TraceEvent::Delivered { id: in_transit.id });
+        // Only the core knows whether it handles a Raft message.
+        if self.trace.is_recording() && matches!(in_transit.packet, Packet::Message(_)) {
+            self.members[to].arrivals.borrow_mut().record(arrival);
+        } else {
+            self.trace.record(self.now, || TraceEvent::Delivered { id: arrival.id });
+        }
+
         match in_transit.packet {
             Packet::Message(message) => self.receive(to, network::off_the_wire(message)),
             Packet::Control { from, data } => {
@@ -105,7 +117,14 @@ impl Simulation {
             }
             Packet::MatchIndexes { term, matched } => self.receive_match_indexes(to, term, matched),
         }
+        self.trace_arrivals(to);
         self.schedule_iteration(to);
+    }
+
+    /// Loses the packet in `slot`, whose receiver is not running.
+    fn lose_in_transit(&mut self, slot: usize) {
+        let in_transit = self.in_transit.remove(slot);
+        self.trace.record(self.now, || in_transit.arrival().lost("nobody there"));
     }
 
     /// Counts a Raft message for the coverage, and passes it to the member `to`.
@@ -181,7 +200,11 @@ impl Simulation {
         let _scope = active_member::enter(member_idx);
         let mut effects = self.effects.take().unwrap_or_default();
         let result = self.in_history_of(member_idx, |sim| {
-            sim.members[member_idx].run_iteration(&mut effects, &mut sim.checkers)?;
+            let result = sim.members[member_idx].run_iteration(&mut effects, &mut sim.checkers);
+            if let Some(saved) = effects.saved_snapshot.take() {
+                sim.trace_snapshot(member_idx, &saved);
+            }
+            result?;
             Ok(sim.check_member(member_idx)?)
         });
         self.trace_witness_mode(member_idx);
@@ -291,6 +314,7 @@ impl Simulation {
 
         // Trace the state before checking it, so that the trace includes a state that violates an
         // invariant.
+        self.trace_log_start(member_idx, &before, &after);
         self.trace_state(member_idx);
 
         let member = &self.members[member_idx];
@@ -308,46 +332,6 @@ impl Simulation {
             self.forget_finished_steps();
         }
         Ok(())
-    }
-
-    /// Records the member's current state in the trace. Also records the first index of each term
-    /// in the member's log, if those have changed.
-    pub(super) fn trace_state(&mut self, member_idx: usize) {
-        let member = &self.members[member_idx];
-        let Some(summary) = self.summaries[member_idx] else { return };
-        let Some(running) = &member.running else { return };
-        let me = member.me;
-
-        if self.trace.is_recording() {
-            let vote = vote_of(&running.raft);
-            let [voters, outgoing, learners] = members_by_role(running.raft.configuration());
-            self.trace.votings.push(Voting { vote, voters, outgoing, learners });
-            self.traced_votes[member_idx] = vote;
-
-            let terms: Vec<_> =
-                member.log_model.terms().iter().map(|(index, term)| (index.0, term.0)).collect();
-            if terms != self.traced_terms[member_idx] {
-                self.traced_terms[member_idx].clone_from(&terms);
-                self.trace.record(self.now, || TraceEvent::Log { node: me.node.0, terms });
-            }
-        }
-
-        self.trace.record(self.now, || {
-            TraceEvent::Member(State {
-                node: me.node.0,
-                incarnation: me.incarnation.0,
-                role: summary.role,
-                term: summary.term.0,
-                // Node id 0 means that no leader is known.
-                leader: summary.leader.map_or(0, |leader| leader.node.0),
-                start: summary.start.index.0,
-                last: summary.last.index.0,
-                last_term: summary.last.term.0,
-                durable: summary.durable.0,
-                commit: summary.committed.0,
-                applied: running.applied.0,
-            })
-        });
     }
 
     /// Starts a member's process, unless the process is already running, an active fault holds the
@@ -489,12 +473,12 @@ impl Simulation {
         self.forget_requests(member_idx);
         self.report_ended_stalls(member_idx);
 
+        self.members[member_idx].arrivals.borrow_mut().on_process_ended();
+        self.trace_arrivals(member_idx);
+
         for event in std::mem::take(&mut self.backlogs[member_idx]) {
             match event {
-                SimEvent::Deliver(slot) => {
-                    let in_transit = self.in_transit.remove(slot);
-                    self.trace.record(self.now, || in_transit.lost_event());
-                }
+                SimEvent::Deliver(slot) => self.lose_in_transit(slot),
                 SimEvent::DiskJobDone(slot) => {
                     self.jobs.remove(slot);
                 }
@@ -506,39 +490,8 @@ impl Simulation {
 }
 
 impl InTransit {
-    /// Returns the trace event for this message being lost because its receiver was not running.
-    fn lost_event(&self) -> TraceEvent {
-        TraceEvent::Lost {
-            id: self.id,
-            kind: self.packet.name(),
-            from: self.from as u64 + 1,
-            to: self.to as u64 + 1,
-            why: "nobody there",
-        }
+    const fn arrival(&self) -> Arrival {
+        let kind = self.packet.name();
+        Arrival { id: self.id, kind, from: self.from as u64 + 1, to: self.to as u64 + 1 }
     }
-}
-
-/// Returns the trace event for an applied configuration.
-fn configuration_event(index: Index, configuration: &Configuration) -> TraceEvent {
-    let [voters, outgoing, learners] = members_by_role(configuration);
-    TraceEvent::Configured { index: index.0, voters, outgoing, learners }
-}
-
-fn vote_of(raft: &Raft) -> u64 {
-    View(raft).variables().vote.map_or(0, |candidate| candidate.node.0)
-}
-
-/// Returns the voters, the old half of a joint configuration, and the learners.
-fn members_by_role(configuration: &Configuration) -> [Vec<u64>; 3] {
-    let nodes_with = |roles: &[MemberRole]| {
-        let members = configuration.members().filter(|(_, role)| roles.contains(role));
-        members.map(|(member, _)| member.id.node.0).collect()
-    };
-
-    let old_half = [MemberRole::Voter, MemberRole::Outgoing, MemberRole::Demoted];
-    [
-        nodes_with(&[MemberRole::Voter, MemberRole::Incoming]),
-        if configuration.is_joint() { nodes_with(&old_half) } else { Vec::new() },
-        nodes_with(&[MemberRole::Learner, MemberRole::Joining]),
-    ]
 }

@@ -21,6 +21,7 @@ use crate::checkers::{Checkers, Violation};
 use crate::common::clock::Clock;
 use crate::common::machine::Command;
 use crate::common::units::SECOND;
+use crate::trace::arrivals::Arrivals;
 use bytes::Bytes;
 use handovers::Handovers;
 use holm_raft_core as raft;
@@ -35,7 +36,7 @@ pub(super) use power::Power;
 use power::PowerCuts;
 use recovery::MemberSettings;
 pub(super) use recovery::{RepairOffer, STALLED_WRITE_TIMEOUTS};
-pub(super) use running::Running;
+pub(super) use running::{Compaction, Running, SavedSnapshot};
 use std::cell::RefCell;
 use std::rc::Rc;
 use std::sync::{Arc, Mutex};
@@ -65,6 +66,7 @@ pub(super) struct Member {
     jobs: Arc<Mutex<Vec<Job>>>,
     /// The connections of the current process.
     pub(super) connections: Connections,
+    pub(super) arrivals: Rc<RefCell<Arrivals>>,
     pub(super) handovers: Handovers,
     /// The time at which the disk was reverted to an older copy, until it is replaced.
     pub(super) reverted_at: Option<u64>,
@@ -158,6 +160,8 @@ pub(super) struct Effects {
     pub(super) coverage_events: Vec<&'static str>,
     /// The results of membership change requests.
     pub(super) changes: Vec<Result<EntryId, raft::ChangeError>>,
+    /// The snapshot of the member's own state that has become durable.
+    pub(super) saved_snapshot: Option<SavedSnapshot>,
 }
 
 /// The response to a client request.
@@ -196,6 +200,7 @@ impl Member {
             metadata: Rc::default(),
             jobs,
             connections: Connections::default(),
+            arrivals: Rc::default(),
             handovers: Handovers::default(),
             reverted_at: None,
             running: None,

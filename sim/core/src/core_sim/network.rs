@@ -591,14 +591,15 @@ impl Simulation {
             }
             SendOutcome::Arrives { arrives_at, duplicate_at } => {
                 self.outages.record_message(self.now, arrives_at);
-                let original = InTransit { packet, from, to, id };
+                let sender = self.members[from].process();
+                let original = InTransit { packet, from, sender, to, id };
                 self.trace_sent(&original, &via, arrives_at);
 
                 if let Some(duplicate_at) = duplicate_at {
                     self.messages += 1;
                     let id = self.messages;
                     self.coverage.count_event("arrived twice");
-                    let copy = InTransit { packet: original.packet.clone(), from, to, id };
+                    let copy = InTransit { packet: original.packet.clone(), id, ..original };
                     self.trace_sent(&copy, &via, duplicate_at);
                     self.schedule_delivery(copy, duplicate_at);
                 }
@@ -629,7 +630,7 @@ impl Simulation {
 
     /// Records a sent message in the trace.
     fn trace_sent(&mut self, sent: &InTransit, via: &[usize], arrives_at: u64) {
-        let InTransit { ref packet, from, to, id } = *sent;
+        let InTransit { ref packet, from, to, id, .. } = *sent;
         self.trace.record(self.now, || TraceEvent::Sent {
             id,
             kind: packet.name(),

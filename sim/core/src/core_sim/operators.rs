@@ -4,7 +4,7 @@
 //! Unless the plan is exact, the operator follows Holm's rule: in every configuration that may be
 //! in force, a quorum must keep its disks and be reachable. Otherwise nothing could be committed.
 
-use super::member::{INCARNATIONS_PER_NODE, StopReason};
+use super::member::{Compaction, INCARNATIONS_PER_NODE, StopReason};
 use super::packet::Packet;
 use super::{SimEvent, Simulation};
 use crate::checkers::replication::is_quorum;
@@ -176,13 +176,13 @@ impl Simulation {
         Ok(())
     }
 
-    /// Makes the member take a snapshot now.
+    /// Makes the member take a snapshot now, and compact its log up to it.
     pub(super) fn snapshot(&mut self, member_idx: usize) -> Result<(), String> {
         let member = &mut self.members[member_idx];
         let running = member.running.as_mut().filter(|_| member.paused == 0).ok_or(NOT_RUNNING)?;
         let is_possible = running.can_snapshot();
 
-        match running.snapshot_now(&mut self.checkers) {
+        match running.snapshot_now(Compaction::Full, &mut self.checkers) {
             Ok(()) => self.run_iteration(member_idx),
             Err(stop) => self.stop(member_idx, stop),
         }

@@ -111,7 +111,7 @@ impl Simulation {
     /// Returns whether a packet is delivered despite the rollbacks. Replaces the sender's disk if
     /// the packet would take the run beyond the guarantees.
     pub(super) fn passes_rollbacks(&mut self, in_transit: &InTransit) -> bool {
-        let InTransit { ref packet, from, to, id } = *in_transit;
+        let InTransit { ref packet, from, to, id, .. } = *in_transit;
         let last_old_packet = &self.rollbacks.last_old_packet;
         if id <= last_old_packet[from].max(last_old_packet[to]) {
             return false;

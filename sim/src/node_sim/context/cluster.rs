@@ -7,7 +7,9 @@ use super::{RunState, findings};
 use crate::common::schedule::deviation::NO_LEADER;
 use crate::common::schedule::step::{Naming, Roles};
 use crate::node_sim::schedule::Step;
+use crate::trace::arrivals::{Arrival, Arrivals};
 use crate::trace::{State, TraceEvent};
+use holm_raft_core::probe::Probe;
 use holm_raft_core::{Index, MemberId, Message, Raft, StatusSummary};
 use std::collections::{BTreeMap, VecDeque};
 use std::rc::Rc;
@@ -44,6 +46,8 @@ struct ClusterState {
     /// The messages in flight, keyed by [`message_key`]. Each has the index of its `Sent` line in
     /// the trace, and its number.
     in_flight: BTreeMap<String, VecDeque<(usize, u64)>>,
+    /// The messages that have arrived at each member.
+    arrivals: BTreeMap<u64, Arrivals>,
 }
 
 impl RunState for ClusterState {}
@@ -112,7 +116,7 @@ pub(crate) fn record_sent(message: &Message) {
     trace_event(|| TraceEvent::Sent { id, kind, from, to, term, via: Vec::new(), due, says });
 }
 
-/// Counts a message that has arrived, and traces its delivery.
+/// Counts a message that has arrived, which the core screens next.
 pub(crate) fn record_received(message: &Message) {
     let role = ClusterState::with(|cluster| Some(cluster.states.get(&message.to.node.0)?.role));
     Findings::with(|findings| {
@@ -124,7 +128,26 @@ pub(crate) fn record_received(message: &Message) {
     let sent = ClusterState::with(|cluster| cluster.in_flight.get_mut(&key)?.pop_front());
     let Some((line_index, id)) = sent else { return };
     Findings::with(|findings| findings.trace.set_delivery_time(line_index, findings::now()));
-    trace_event(|| TraceEvent::Delivered { id });
+
+    let to = message.to.node.0;
+    let arrival = Arrival { id, kind: message.body.name(), from: message.from.node.0, to };
+    ClusterState::with(|cluster| cluster.arrivals.entry(to).or_default().record(arrival));
+}
+
+/// Traces the messages that a member's core has handled, held back or discarded.
+pub(crate) fn trace_arrivals(member: u64, probe: Probe<'_>) {
+    let events = ClusterState::with(|cluster| {
+        let Some(arrivals) = cluster.arrivals.get_mut(&member) else { return Vec::new() };
+        match probe {
+            Probe::Started { .. } => arrivals.on_process_ended(),
+            _ => arrivals.observe(probe),
+        }
+        arrivals.take_events()
+    });
+
+    for event in events {
+        trace_event(|| event);
+    }
 }
 
 /// Records a member's state after a driver iteration, checks election safety, and traces any

@@ -50,10 +50,11 @@ pub(super) fn observe(probe: Probe<'_>) {
             hold_time::check(current_member(), raft);
             protocol::observe(probe);
         }
-        Probe::Started { .. }
-        | Probe::Handling(..)
-        | Probe::Releasing(..)
-        | Probe::Stepped(_)
+        Probe::Started { .. } | Probe::Handling(..) | Probe::Releasing(..) | Probe::Screened(_) => {
+            cluster::trace_arrivals(current_member(), probe);
+            protocol::observe(probe);
+        }
+        Probe::Stepped(_)
         | Probe::Exchanging(_)
         | Probe::Written(..)
         | Probe::SyncStarted(_)

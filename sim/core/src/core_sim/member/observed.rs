@@ -4,6 +4,7 @@
 use super::released;
 use crate::checkers::protocol::Protocol;
 use crate::core_sim::schedule::Interface;
+use crate::trace::arrivals::Arrivals;
 use holm_raft_core::probe::{self, Probe};
 use holm_raft_core::{Input, Output, Raft};
 use std::cell::RefCell;
@@ -14,20 +15,24 @@ pub(in crate::core_sim) struct ObservedRaft {
     pub(super) raft: Raft,
     pub(super) interface: Interface,
     pub(super) protocol: Rc<RefCell<Protocol>>,
+    pub(super) arrivals: Rc<RefCell<Arrivals>>,
 }
 
 impl ObservedRaft {
     pub(in crate::core_sim) fn step(&mut self, input: Input) {
         let mut protocol = self.protocol.borrow_mut();
-        match self.interface {
-            Interface::Current => {
-                probe::step(&mut self.raft, input, &mut |probe| protocol.observe(probe))
-            }
-            Interface::Released => {
-                protocol.observe(Probe::Handling(&self.raft, &input));
-                released::step(&mut self.raft, input);
-                protocol.observe(Probe::Stepped(&self.raft));
-            }
+        let mut arrivals = self.arrivals.borrow_mut();
+
+        // The deprecated call passes a message on unchanged, but would hide what became of it.
+        if self.interface == Interface::Released && !matches!(input, Input::Message(_)) {
+            protocol.observe(Probe::Handling(&self.raft, &input));
+            released::step(&mut self.raft, input);
+            protocol.observe(Probe::Stepped(&self.raft));
+        } else {
+            probe::step(&mut self.raft, input, &mut |probe| {
+                protocol.observe(probe);
+                arrivals.observe(probe);
+            });
         }
     }
 

@@ -166,7 +166,8 @@ impl Member {
             format!("member {} has forgotten its rollback or divergence", self.me.node)
         })?;
 
-        let mut raft = ObservedRaft { raft, interface, protocol: Rc::clone(protocol) };
+        let arrivals = Rc::clone(&self.arrivals);
+        let mut raft = ObservedRaft { raft, interface, protocol: Rc::clone(protocol), arrivals };
         raft.observe(Probe::Started { raft: &raft, is_witness: self.is_witness });
 
         if let Some(ticks) = self.own_settings.settings.election_spread() {

@@ -30,7 +30,6 @@ pub(super) fn step(raft: &mut Raft, input: Input) {
     let event = match input {
         Input::Tick { now } => Event::Tick { now },
         Input::Clock { now } => Event::Clock { now },
-        Input::Message(message) => Event::Message(message),
         Input::Persisted(number) => Event::Persisted(number),
         Input::Full(persist) => Event::Full(persist),
         Input::Stored { snapshot, stored } => Event::Stored { snapshot, stored },

@@ -2,6 +2,8 @@
 //! open log, the snapshots and the state machine, and processes the core's output as the node's
 //! driver does. The checkers observe each step.
 
+mod compaction;
+
 use super::metadata::MetadataFile;
 use super::observed::ObservedRaft;
 use super::{ClientResponse, Effects, StopReason};
@@ -15,6 +17,7 @@ use crate::core_sim::guest::{GuestApplied, GuestFactory, GuestState};
 use crate::core_sim::schedule::Interface;
 use crate::core_sim::schedule::{Settings, Variation};
 use bytes::Bytes;
+pub(in crate::core_sim) use compaction::{Compaction, SavedSnapshot};
 use holm_raft_core::probe::Probe;
 use holm_raft_core::{
     Body, Chunk, Configuration, Entry, EntryId, EntryKind, Index, Input, MemberId, Message, NodeId,
@@ -36,7 +39,6 @@ const INSTALL_CRASH_ONE_IN: u64 = 12;
 const INSTALL_OVER_LOG_CRASH_ONE_IN: u64 = 2;
 const DELETED_SNAPSHOT_ONE_IN: u64 = 100;
 const CORRUPT_CHUNK_ONE_IN: u64 = 12;
-const FULL_COMPACTION_ONE_IN: u64 = 8;
 
 /// A member's running process: the Raft core, with the storage and the state machine that it
 /// drives.
@@ -57,7 +59,7 @@ pub(in crate::core_sim) struct Running {
     /// Varies the snapshot encoding between members, so that equal states have different bytes.
     salt: u64,
     newest_snapshot: Option<Snapshot>,
-    saving_snapshot: Option<Snapshot>,
+    saving_snapshot: Option<(Snapshot, Compaction)>,
     /// The chunks of a leader's snapshot that wait to be stored.
     incoming_chunks: Vec<Chunk>,
     is_storing_chunks: bool,
@@ -247,7 +249,7 @@ impl Running {
         let completions =
             std::mem::take(&mut *self.completions.lock().expect("the lock is not poisoned"));
         for completion in completions {
-            self.handle_completion(completion, log_model)?;
+            self.handle_completion(completion, log_model, effects)?;
         }
         self.wal.check().map_err(|error| stop_reason(&error))?;
 
@@ -627,6 +629,7 @@ impl Running {
         &mut self,
         completion: Completion,
         log_model: &mut LogModel,
+        effects: &mut Effects,
     ) -> Result<(), StopReason> {
         let disk_error = |error: io::Error| StopReason::Disk(error.to_string());
         match completion {
@@ -669,7 +672,7 @@ impl Running {
             }
             Completion::Snapshot(result) => {
                 result.map_err(disk_error)?;
-                self.on_snapshot_saved();
+                effects.saved_snapshot = self.on_snapshot_saved();
             }
         }
         Ok(())
@@ -792,65 +795,5 @@ impl Running {
             self.raft.step(Input::Stored { snapshot, stored });
         }
         self.store_chunks(Vec::new());
-    }
-
-    /// Takes a snapshot if enough entries have been applied since the last one. After a failure on
-    /// a full disk, waits for another applied entry.
-    fn snapshot_if_due(&mut self, checkers: &mut Checkers) -> Result<(), StopReason> {
-        let newest = self.newest_snapshot.as_ref().map_or(0, |snapshot| snapshot.meta.last.index.0);
-        if self.applied.0 - newest < self.snapshot_entries
-            || self.applied == self.snapshot_failed_at
-        {
-            return Ok(());
-        }
-        self.snapshot_now(checkers)
-    }
-
-    /// Starts saving a snapshot, unless one is being saved or no entry has been applied since the
-    /// last one.
-    pub(in crate::core_sim) fn snapshot_now(
-        &mut self,
-        checkers: &mut Checkers,
-    ) -> Result<(), StopReason> {
-        if !self.can_snapshot() {
-            return Ok(());
-        }
-
-        let entry = self.wal.entry(self.applied).map_err(|error| stop_reason(&error))?;
-        let meta = self.raft.snapshot_meta(&entry);
-        let mut data = Bytes::new();
-        if !self.is_witness {
-            data = self.state.snapshot(self.salt)?;
-            checkers.machine.check_state(self.me, self.applied, &self.state.machine)?;
-        }
-
-        let snapshot = Snapshot::new(meta, data);
-        let done = self.completion_callback(Completion::Snapshot);
-        self.disk.run(self.snapshots.save_job(&snapshot), done);
-        self.saving_snapshot = Some(snapshot);
-        Ok(())
-    }
-
-    pub(in crate::core_sim) fn can_snapshot(&self) -> bool {
-        let newest =
-            self.newest_snapshot.as_ref().map_or(Index(0), |snapshot| snapshot.meta.last.index);
-        self.saving_snapshot.is_none() && self.applied > newest
-    }
-
-    /// Makes the snapshot that has just become durable the newest one, and compacts the log up to
-    /// the previous snapshot, or sometimes up to this one.
-    fn on_snapshot_saved(&mut self) {
-        let saved = self.saving_snapshot.take().expect("a snapshot was being saved");
-
-        // A newer snapshot from the leader may have been installed during the save.
-        if self.newest_snapshot.as_ref().is_some_and(|newest| newest.meta.last >= saved.meta.last) {
-            return;
-        }
-
-        let newest = self.deviates(FULL_COMPACTION_ONE_IN).then(|| saved.meta.log_start());
-        let older = self.newest_snapshot.replace(saved).map(|older| older.meta.log_start());
-        if let Some(start) = newest.or(older) {
-            self.raft.step(Input::Compact(start));
-        }
     }
 }

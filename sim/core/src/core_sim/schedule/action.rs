@@ -106,7 +106,7 @@ actions! {
     Operator "transfer" Transfer { member }
     /// Lets a member's election timer expire now.
     Operator "campaign" Campaign { member } [Scripted]
-    /// Makes a member take a snapshot now.
+    /// Makes a member take a snapshot now, and compact its log up to it.
     Operator "snapshot" Snapshot { member }
     /// Postpones the retries of all clients, which would make a long fault expensive.
     Operator "pause-retries" PauseRetries { lasting } [Scripted]
