@@ -305,12 +305,12 @@ impl Nemesis {
         }
 
         // A member that has lost its database must be able to fetch a recent one.
-        for node in statuses.keys() {
+        for member in statuses.keys().filter_map(|node| self.member(*node)) {
             let is_available = |source| {
                 survivors.iter().any(|survivor| survivor.node == source)
-                    && are_connected(*node, source)
+                    && are_connected(member.node, source)
             };
-            if !self.member(*node).and_then(|member| member.source.get()).is_none_or(is_available) {
+            if self.lacks_source(member, is_available) {
                 return Err(Excuse::NoRecentDatabase);
             }
         }

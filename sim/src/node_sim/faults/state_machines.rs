@@ -175,6 +175,19 @@ impl Nemesis {
         })
     }
 
+    /// Returns whether `member` has lost its database, and no available member can replace that.
+    pub(super) fn lacks_source(&self, member: &Member, is_available: impl Fn(u64) -> bool) -> bool {
+        if let Some(source) = member.source.get() {
+            return !is_available(source);
+        }
+
+        // A founder also discards a database that it can't explain, for which no fault has chosen
+        // a source.
+        let is_source = |other: &Member| other.has_state() && is_available(other.node);
+        member.state_problem() == Some(StateProblem::DatabaseLost)
+            && !self.members.iter().any(is_source)
+    }
+
     /// Returns whether the repair of a lost database relies on a member, which must keep its data.
     pub(super) fn is_source(&self, node: u64) -> bool {
         let is_needed = configured(&self.members).any(|member| member.source.get() == Some(node));
