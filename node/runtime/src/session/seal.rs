@@ -297,8 +297,8 @@ impl Sealer {
     ///
     /// # Errors
     /// [`SealError`] if no key is available, or the state is too large, cannot be encoded, or omits
-    /// a field through `skip_serializing_if`. `T` has no decoder that could check more. A state with
-    /// serde's `tag` is sealed, but never opens, and one with `skip` on a variant may open as
+    /// a field through `skip_serializing_if`. `T` has no decoder that could check more. A state
+    /// with serde's `tag` is sealed, but never opens, and one with `skip` on a variant may open as
     /// another value. `Session::set` refuses both.
     pub fn seal<T: Serialize>(&self, state: &T) -> Result<String, SealError> {
         self.seal_whole(self.0.new_metadata(None), state)
