@@ -18,6 +18,7 @@ mod connections;
 mod context;
 mod divergence;
 mod exactness;
+mod expectations;
 #[doc(hidden)]
 pub mod faults;
 mod generate;
@@ -109,6 +110,9 @@ enum SimEvent {
     BeginAction(usize),
     EndAction(usize),
     RepeatAction(usize),
+    /// The plan's expectation with this index is checked for the first or the last time.
+    BeginExpectation(usize),
+    EndExpectation(usize),
     /// A member starts.
     Start(usize),
     /// The restart loop with this index in the plan restarts its member.
@@ -191,6 +195,8 @@ struct Simulation {
     active_faults: BTreeSet<usize>,
     /// The indexes of the steps that have begun, and may not have had their whole effect yet.
     unfinished_steps: BTreeSet<usize>,
+    /// The indexes of the expectations that have begun, and have not been met yet.
+    open_expectations: BTreeSet<usize>,
     deviations: Deviations,
     roles: Roles,
     /// The leader's reason for refusing the latest membership change.
@@ -258,6 +264,7 @@ impl Simulation {
             lost_disks: Vec::new(),
             active_faults: BTreeSet::new(),
             unfinished_steps: BTreeSet::new(),
+            open_expectations: BTreeSet::new(),
             deviations: if plan.settings.exact {
                 Deviations::exact()
             } else {
@@ -307,10 +314,7 @@ impl Simulation {
             }
         }
 
-        for action_idx in 0..self.plan.steps.len() {
-            let (time, _) = self.plan.steps[action_idx];
-            self.schedule_at(time, SimEvent::BeginAction(action_idx));
-        }
+        self.schedule_plan();
         self.schedule_at(self.plan.settings.faults_end, SimEvent::EndFaults);
         self.schedule_at(FIRST_OPERATOR_TICK, SimEvent::OperatorTick);
     }
@@ -371,6 +375,7 @@ impl Simulation {
             if let Some(violation) = violation {
                 self.record_violation(violation);
             }
+            self.poll_expectations();
         }
     }
 
@@ -405,6 +410,8 @@ impl Simulation {
             SimEvent::BeginAction(action_idx) => self.on_action_due(action_idx),
             SimEvent::EndAction(action_idx) => self.end_action(action_idx),
             SimEvent::RepeatAction(action_idx) => self.repeat_action(action_idx),
+            SimEvent::BeginExpectation(idx) => self.begin_expectation(idx),
+            SimEvent::EndExpectation(idx) => self.end_expectation(idx),
             SimEvent::Start(member_idx) => self.start(member_idx),
             SimEvent::Restart(action_idx) => self.continue_restart_loop(action_idx),
             SimEvent::ClientTimeout(client, request) => self.on_client_timeout(client, request),

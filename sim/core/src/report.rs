@@ -10,6 +10,7 @@ use crate::common::schedule::Class;
 use crate::common::schedule::actions::AnyAction;
 use crate::common::schedule::deviation::DEVIATIONS;
 use crate::common::units::MILLISECOND;
+use crate::common::violation::Violation;
 use crate::compat::reports::reported_keyword;
 use crate::core_sim::schedule::Action;
 use crate::node_schedule::limits;
@@ -69,7 +70,7 @@ impl fmt::Display for Outcome {
         }
 
         match &self.violation {
-            Some(violation) => write!(f, "; BROKEN: {violation}"),
+            Some(violation) => write!(f, "; {}: {violation}", Violation::label(violation.checker)),
             None => Ok(()),
         }
     }

@@ -445,6 +445,7 @@ impl Scenario {
             islands: sites.iter().map(|site| self.island(site)).collect(),
             links: Vec::new(),
             steps: Vec::new(),
+            expectations: Vec::new(),
         };
 
         for (a, site_a) in (1..).zip(&sites) {

@@ -2,6 +2,7 @@
 
 use super::progress::ShrinkDisplay;
 use super::{ScheduleSource, Simulator};
+use crate::common::schedule::expectation;
 use crate::common::schedule::file::ScheduleFile;
 use crate::{Shrunk, Tracing};
 use std::path::Path;
@@ -49,16 +50,20 @@ pub(super) fn shrink<S: Simulator>(
     simulator: &S,
 ) -> Result<Shrunk<S::Plan>, String> {
     // This run also reveals a missing simulator or mutation, so later runs can't return errors.
-    if simulator.run(schedule, Tracing::Off)?.violation.is_none() {
+    let seed = schedule.seed();
+    let Some(violation) = simulator.run(schedule, Tracing::Off)?.violation else {
+        return Err(format!("seed {seed} violates no invariant: {}", schedule.summary()));
+    };
+    if violation.checker == expectation::CHECKER {
         return Err(format!(
-            "seed {} violates no invariant: {}",
-            schedule.seed(),
-            schedule.summary()
+            "only a violation can be shrunk, but an expectation ends the run first; correct or \
+             remove it: {}",
+            violation.says
         ));
     }
 
     let run = |candidate| simulator.run(&candidate, Tracing::Off).expect("the original runs");
     let mut display = ShrinkDisplay::new(tries_max);
     let shrunk = schedule.shrink(&run, tries_max, &mut |progress| display.update(progress));
-    shrunk.ok_or_else(|| format!("seed {} fails only in some runs", schedule.seed()))
+    shrunk.ok_or_else(|| format!("seed {seed} fails only in some runs"))
 }

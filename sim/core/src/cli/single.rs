@@ -2,10 +2,10 @@
 
 use super::schedule;
 use super::{CommandResult, Form, ScheduleSource, Simulator, compare_traces};
-use crate::common::schedule::deviation;
 use crate::common::schedule::file::ScheduleFile;
 use crate::common::schedule::shrink::Shrunk;
 use crate::common::schedule::text::format_name;
+use crate::common::schedule::{deviation, expectation};
 use crate::trace::Trace;
 use crate::trace::provenance::Provenance;
 use crate::view::page;
@@ -44,13 +44,18 @@ pub(super) fn trace(
     report_deviations(&outcome)
 }
 
-/// Names the lines of a file that did not run as written, and fails if they had to.
+/// Names the lines of a file that did not run as written, and fails if they had to, or if an
+/// expectation was not met.
 fn report_deviations(outcome: &Outcome) -> CommandResult {
     for warning in outcome.trace.warnings() {
         eprintln!("{warning}");
     }
     match &outcome.violation {
-        Some(violation) if violation.checker == deviation::CHECKER => Err(violation.says.clone()),
+        Some(violation)
+            if [deviation::CHECKER, expectation::CHECKER].contains(&violation.checker) =>
+        {
+            Err(violation.says.clone())
+        }
         _ => Ok(ExitCode::SUCCESS),
     }
 }

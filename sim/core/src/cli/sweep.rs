@@ -5,7 +5,7 @@ use super::single::silence_panics;
 use super::{CommandResult, Shard, Simulator, compare_traces, schedule};
 use crate::common::schedule::file::ScheduleFile;
 use crate::trace::provenance::ProvenanceKeys;
-use crate::{Coverage, Mode, Outcome, Tracing, World};
+use crate::{Coverage, Mode, Outcome, Tracing, Violation, World};
 use indicatif::{ProgressBar, ProgressStyle};
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
@@ -246,7 +246,8 @@ impl Totals {
         if let Some(checker) = outcome.expected_violation(mode) {
             *self.expected_violations.entry(checker).or_default() += 1;
         } else if let Some(violation) = &outcome.violation {
-            bar.suspend(|| eprintln!("seed {seed}: BROKEN: {violation}"));
+            let label = Violation::label(violation.checker);
+            bar.suspend(|| eprintln!("seed {seed}: {label}: {violation}"));
             self.failing.insert(seed, outcome.to_string());
             bar.set_message(format!("{} failing", self.failing.len()));
         }

@@ -3,6 +3,7 @@
 pub mod actions;
 pub mod cluster;
 pub mod deviation;
+pub mod expectation;
 pub mod file;
 pub mod settings;
 pub mod shrink;

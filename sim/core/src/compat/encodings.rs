@@ -37,6 +37,8 @@ pub trait NumericSettings: Clone + Default {
 fn encode_value(notation: &Notation, value: Value) -> u64 {
     match value {
         Value::Number(number) => number,
+        // A set has no released form, which `check_steps` notices.
+        Value::Set(_) => 0,
         Value::Word("witness") => Site::Witness.island(),
         Value::Word("harbour") => 1,
         Value::Word("plant") => 2,
@@ -116,14 +118,12 @@ pub fn decode_action<A: AnyAction>(released: &impl NumericAction) -> A {
     let changed = split_off.iter().chain(RENAMED).find(|(_, released)| *released == keyword);
     let keyword = changed.map_or(keyword, |(current, _)| current);
 
-    // Both forms have their fields in the same order.
+    // Both forms have their fields in the same order. A later field defaults to its first word.
     let kind = A::find_kind(keyword).expect("no action was removed");
-    let mut values = kind
-        .fields
-        .iter()
-        .zip(numbers)
-        .map(|(field, (_, number))| decode_value(&field.declared, number));
-    A::build(keyword, |_| values.next().expect("no field was added"))
+    let numbers = numbers.into_iter().map(|(_, number)| number).chain(std::iter::repeat(0));
+    let fields = kind.fields.iter().zip(numbers);
+    let mut values = fields.map(|(field, number)| decode_value(&field.declared, number));
+    A::build(keyword, |_| values.next().expect("each field has a value"))
 }
 
 /// Returns how a persistent fault names members, if `micros` marks a fault as persistent.

@@ -196,7 +196,7 @@ impl Simulation {
         let mut steps = std::mem::take(&mut self.unfinished_steps);
         steps.retain(|&action_idx| match self.plan.action(action_idx) {
             Action::Transfer { .. } => self.leader() != self.target(action_idx),
-            &Action::Join { member } => {
+            &Action::Join { member, .. } => {
                 !self.configuration.is_voter(self.members[index_of_member(member)].me)
             }
             action => self.active_faults.contains(&action_idx) || self.awaits_disk(action),

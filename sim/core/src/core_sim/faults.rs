@@ -2,7 +2,6 @@
 //! dispatch of operator actions and client requests.
 
 use super::network::{LinkDirection, index_of_member};
-use super::operators::MemberChange;
 use super::schedule::Action;
 use super::{SimEvent, Simulation};
 use crate::checkers::durable::Crash;
@@ -163,26 +162,16 @@ impl Simulation {
 
     /// Carries out an operator's action. The error says why it did not happen as written.
     fn begin_operator_action(&mut self, action: Action) -> Result<(), String> {
-        let change = match action {
-            Action::Add { member } => MemberChange::Add(index_of_member(member)),
-            Action::AddLearner { member } => MemberChange::Learn(index_of_member(member)),
-            Action::Join { member } => MemberChange::Join(index_of_member(member)),
-            Action::Remove { member } => MemberChange::Remove(index_of_member(member)),
-            Action::RemoveLeader {} => MemberChange::RemoveLeader,
-            Action::Replace { member, leaves } => MemberChange::Swap {
-                joins: index_of_member(member),
-                leaves: index_of_member(leaves),
-            },
-            Action::Transfer { member } => return self.transfer(index_of_member(member)),
-            Action::Campaign { member } => return self.campaign(index_of_member(member)),
-            Action::Snapshot { member } => return self.snapshot(index_of_member(member)),
+        match action {
+            Action::Transfer { member } => self.transfer(index_of_member(member)),
+            Action::Campaign { member } => self.campaign(index_of_member(member)),
+            Action::Snapshot { member } => self.snapshot(index_of_member(member)),
             Action::PauseRetries { lasting } => {
                 self.clients.pause_retries(self.now + lasting);
-                return Ok(());
+                Ok(())
             }
-            _ => unreachable!("not an operator's action: {action:?}"),
-        };
-        self.request_change(change)
+            change => self.request_change(&change),
+        }
     }
 
     /// Toggles the link of the plan's `Flap` fault with the index `action_idx`, if that fault is

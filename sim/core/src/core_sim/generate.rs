@@ -14,7 +14,7 @@ pub(super) mod wide_area;
 mod witness;
 
 use super::schedule::{
-    Action, Class, Interface, Latency, Link, Plan, SEED_MAX, Settings, Step, Variation,
+    Action, Class, Interface, Latency, Link, Plan, Recipient, SEED_MAX, Settings, Step, Variation,
 };
 use super::topology;
 use super::topology::FixedTopology;
@@ -187,7 +187,7 @@ impl Plan {
         }
 
         actions.sort();
-        let mut plan = Self { settings, islands, links, steps: Vec::new() };
+        let mut plan = Self { settings, islands, links, ..Self::default() };
         plan.extend(actions);
         plan
     }
@@ -463,14 +463,18 @@ fn sample_operator_actions(
         let mut time = random.between(EARLIEST, EARLIEST + gap);
         while time < settings.faults_end {
             // All keys of an operator action name a member.
-            let step = Action::build(word, |_| random.between(1, settings.members).value());
-            if let Action::Replace { member, .. } = step {
+            let at = Recipient::Leader;
+            let step = Action::build(word, |key| match key {
+                "at" => at.value(),
+                _ => random.between(1, settings.members).value(),
+            });
+            if let (Action::Replace { .. }, Some(member)) = (&step, step.field("member")) {
                 // Add the future voters as learners first, so that they can catch up. Otherwise
                 // most swaps would be refused.
                 let lead_time = random.between(100 * MILLISECOND, 400 * MILLISECOND);
-                actions.push((time - lead_time, Action::AddLearner { member }));
+                actions.push((time - lead_time, Action::AddLearner { member, at }));
                 let next = member % settings.members + 1;
-                actions.push((time - lead_time / 2, Action::AddLearner { member: next }));
+                actions.push((time - lead_time / 2, Action::AddLearner { member: next, at }));
             }
 
             actions.push((time, step));

@@ -5,32 +5,23 @@
 //! in force, a quorum must keep its disks and be reachable. Otherwise nothing could be committed.
 
 use super::member::{Compaction, INCARNATIONS_PER_NODE, StopReason};
+use super::network::index_of_member;
 use super::packet::Packet;
+use super::schedule::Action;
 use super::{SimEvent, Simulation};
 use crate::checkers::replication::is_quorum;
 use crate::common::excuse::Excuse;
 use crate::common::schedule::deviation::{CANNOT_CAMPAIGN, NO_LEADER, NOT_RUNNING, NOT_TOLERATED};
+use crate::common::schedule::value::FieldType;
 use crate::trace::TraceEvent;
 use holm_raft_core::probe::View;
 use holm_raft_core::{
     Body, ChangeError, Configuration, Entry, EntryId, EntryKind, Index, Input, Leave, Member,
-    MemberId, MemberRole, Message, Step,
+    MemberId, MemberRole, Message, NodeId, Step,
 };
 
 /// The interval between the operator's periodic checks, in microseconds.
 const OPERATOR_INTERVAL_MICROS: u64 = 200_000;
-
-/// A membership change that the operator requests from the leader. Members are identified by their
-/// index.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum MemberChange {
-    Add(usize),
-    Learn(usize),
-    Join(usize),
-    Remove(usize),
-    RemoveLeader,
-    Swap { joins: usize, leaves: usize },
-}
 
 impl Simulation {
     /// Returns the index of the running leader. If several members consider themselves leader,
@@ -48,40 +39,44 @@ impl Simulation {
             .map(|(_, member_idx)| member_idx)
     }
 
-    /// Requests a membership change from the current leader. Here and below, the error says why the
-    /// action did not happen as written.
-    pub(super) fn request_change(&mut self, request: MemberChange) -> Result<(), String> {
-        let leader = self.leader().ok_or(NO_LEADER)?;
+    /// Requests a membership change. Here and below, the error says why the action did not happen
+    /// as written.
+    pub(super) fn request_change(&mut self, change: &Action) -> Result<(), String> {
+        let leader = match change.field("at").map(index_of_member) {
+            None => self.leader().ok_or(NO_LEADER)?,
+            Some(recipient) if self.members[recipient].is_up() => recipient,
+            Some(_) => return Err(NOT_RUNNING.to_owned()),
+        };
         let is_exact = self.plan.settings.exact;
         let mut result = Ok(());
 
-        let member = |member_idx: usize| self.members[member_idx].as_raft_member();
-        let node = |member_idx: usize| self.members[member_idx].me.node;
-        let steps = match request {
-            MemberChange::Add(member_idx) => vec![Step::Voter(member(member_idx))],
-            MemberChange::Learn(member_idx) => vec![Step::Learner(member(member_idx))],
-            MemberChange::Join(member_idx) => vec![Step::Joining(member(member_idx))],
-            MemberChange::Remove(member_idx) => vec![Step::Remove(node(member_idx))],
-            MemberChange::RemoveLeader => vec![Step::Remove(node(leader))],
-            MemberChange::Swap { joins, leaves } => {
-                let mut steps = vec![Step::Voter(member(joins)), Step::Remove(node(leaves))];
-
-                // Swap a second pair in the same change if the member after `joins` is a learner.
-                // Exact and simplified runs swap only one pair.
-                let next = |member_idx: usize| (member_idx + 1) % self.members.len();
-                let also_joins = next(joins);
-                let also_leaves = next(leaves);
-                if !is_exact
-                    && !self.plan.settings.is_simplified()
-                    && self.is_learner(leader, also_joins)
-                {
-                    result = Err("it also replaces a second member".to_owned());
-                    steps
-                        .extend([Step::Voter(member(also_joins)), Step::Remove(node(also_leaves))]);
-                }
-                steps
-            }
+        let member = |id: u64| self.members[index_of_member(id)].as_raft_member();
+        let add = |id: u64| Step::Voter(member(id));
+        let remove = |id: u64| Step::Remove(NodeId(id));
+        let mut steps = match *change {
+            Action::Add { member: id, .. } => vec![add(id)],
+            Action::AddLearner { member: id, .. } => vec![Step::Learner(member(id))],
+            Action::Join { member: id, .. } => vec![Step::Joining(member(id))],
+            Action::Remove { member: id, .. } => vec![remove(id)],
+            Action::RemoveLeader {} => vec![remove(leader as u64 + 1)],
+            Action::Replace { member: joins, leaves, .. } => joins
+                .value()
+                .numbers()
+                .map(add)
+                .chain(leaves.value().numbers().map(remove))
+                .collect(),
+            _ => unreachable!("not a membership change: {change:?}"),
         };
+
+        // Generated plans name one pair. The next pair joins that change if it has a learner.
+        if let (Some(joins), Some(leaves)) = (change.field("member"), change.field("leaves")) {
+            let next = |id: u64| id % self.plan.settings.members + 1;
+            let may_extend = !is_exact && !self.plan.settings.is_simplified();
+            if may_extend && self.is_learner(leader, index_of_member(next(joins))) {
+                result = Err("it also replaces a second member".to_owned());
+                steps.extend([add(next(joins)), remove(next(leaves))]);
+            }
+        }
 
         let random = self.streams.stream(leader, self.now);
         // In a quarter of the changes, a joint configuration stays until the operator asks to leave
@@ -106,7 +101,10 @@ impl Simulation {
         steps: Vec<Step>,
         leave: Leave,
     ) -> Result<(), String> {
-        let refusal = |error| format!("the leader refuses it: {error}");
+        let refusal = |error| match error {
+            ChangeError::NotLeader => format!("member {} does not lead", leader + 1),
+            _ => format!("the leader refuses it: {error}"),
+        };
         let running = self.members[leader].running.as_ref().ok_or(NO_LEADER)?;
         let current = running.raft.configuration();
 

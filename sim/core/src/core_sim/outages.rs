@@ -153,7 +153,7 @@ impl Simulation {
     }
 
     /// Returns the member number of the running leader, if there is one.
-    fn leader_number(&self) -> Option<u64> {
+    pub(super) fn leader_number(&self) -> Option<u64> {
         self.leader().map(|member_idx| member_idx as u64 + 1)
     }
 

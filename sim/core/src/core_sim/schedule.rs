@@ -9,11 +9,12 @@ pub mod text;
 mod validate;
 
 pub use crate::common::schedule::Class;
+use crate::common::schedule::expectation::Expectation;
 use crate::common::schedule::file::ScheduleFile;
 use crate::common::schedule::settings::AnySettings;
 use crate::common::schedule::{Site, step, summarize};
 use crate::{Outcome, Schedule, ShrinkProgress, Shrunk, TextError, shrink_with_progress};
-pub use action::Action;
+pub use action::{Action, Members, Recipient};
 pub use settings::{Fidelity, Interface, Latency, SEED_MAX, Settings, Variation};
 
 pub type Step = step::Step<Action>;
@@ -27,6 +28,8 @@ pub struct Plan {
     pub links: Vec<Link>,
     /// The steps in time order, each with its time in microseconds.
     pub steps: Vec<(u64, Step)>,
+    /// The expectations in time order.
+    pub expectations: Vec<Expectation>,
 }
 
 /// A link between two members.
@@ -134,6 +137,10 @@ impl Schedule for Plan {
 
     fn disable(&mut self, key: &str) {
         self.settings.disable(key);
+    }
+
+    fn remove_expectations(&mut self) {
+        self.expectations.clear();
     }
 
     fn simplifications(&self) -> impl Iterator<Item = Self> {

@@ -327,8 +327,10 @@ export function describe(line) {
       return `client ${line.client} receives ${line.value} (op ${line.op})`;
     case "phase":
       return `the ${line.phase} phase begins`;
-    case "violation":
-      return `BROKEN: ${line.checker}: ${line.says}`;
+    case "violation": {
+      const label = line.checker === "expectation" ? "UNEXPECTED" : "BROKEN";
+      return `${label}: ${line.checker}: ${line.says}`;
+    }
     default:
       return /** @type {Line} */ (line).e;
   }

@@ -94,7 +94,7 @@ pub trait AnyAction: Clone + Ord {
     /// Returns the fields that name members, with their numbers.
     fn members(&self) -> impl Iterator<Item = (&'static Field, u64)> {
         let members = self.values().filter(|(field, _)| field.is_member());
-        members.filter_map(|(field, value)| Some((field, value.number()?)))
+        members.flat_map(|(field, value)| value.numbers().map(move |member| (field, member)))
     }
 
     /// Sets the field with this name, if there is one.
@@ -102,8 +102,11 @@ pub trait AnyAction: Clone + Ord {
 
     /// Replaces the number of each member that the action names.
     fn renumber(&mut self, new_number: impl Fn(u64) -> u64) {
-        for (field, member) in self.clone().members() {
-            self.set(field.name, Value::Number(new_number(member)));
+        for (field, value) in self.clone().values().filter(|(field, _)| field.is_member()) {
+            let members: Vec<u64> = value.numbers().map(&new_number).collect();
+            if !members.is_empty() {
+                self.set(field.name, Value::set_of(&members).expect("the members exist"));
+            }
         }
     }
 }

@@ -25,6 +25,9 @@ pub trait Schedule: Clone + PartialEq {
             *value = 0;
         }
     }
+    /// Removes what the schedule expects of the members' states.
+    #[doc(hidden)]
+    fn remove_expectations(&mut self) {}
     /// Returns valid variants of the schedule whose members, links or settings are simpler.
     #[doc(hidden)]
     fn simplifications(&self) -> impl Iterator<Item = Self> {
@@ -106,7 +109,10 @@ pub fn shrink_with_progress<P: Schedule>(
     let checker = outcome.violation?.checker;
     let mut shrinker = Shrinker { run, report, checker, tried: 0, tries_max, other_seeds: 0 };
 
+    // Expectations describe the whole schedule, and would fail on nearly every part of it.
     let mut plan = plan.clone();
+    plan.remove_expectations();
+
     loop {
         let before = plan.clone();
         shrinker.truncate(&mut plan, outcome.micros);

@@ -1,6 +1,7 @@
 //! A [`Step`] of a plan, and its `at` line in a schedule.
 
 use super::actions::AnyAction;
+use super::expectation;
 use super::text::{Item, Pairs};
 use super::value::{Notation, Unit, Value};
 use std::cmp::Ordering;
@@ -124,11 +125,7 @@ impl<A: AnyAction> Step<A> {
         if self.naming == Naming::ByRole
             && let Some(leader) = leader
         {
-            self.action.renumber(|position| match position {
-                LEADER => leader,
-                _ if position == leader => 1,
-                _ => position,
-            });
+            self.action.renumber(|position| member_at(position, leader));
         }
         self.naming = Naming::ById;
     }
@@ -137,8 +134,11 @@ impl<A: AnyAction> Step<A> {
     pub fn text(&self) -> String {
         let prefix = if self.is_optional { "try " } else { "" };
         let mut text = format!("{prefix}{}", self.action.kind().keyword);
-        for field in self.action.kind().fields {
-            if !(self.is_persistent && field.name == "lasting") {
+        for (field, value) in self.action.values() {
+            // A change goes to the leader unless it names another member.
+            let is_default = field.is_member() && matches!(value, Value::Word(_));
+            let is_replaced = self.is_persistent && field.name == "lasting";
+            if !is_default && !is_replaced {
                 text += &format!(" {}", self.pair_of(field.name));
             }
         }
@@ -154,11 +154,9 @@ impl<A: AnyAction> Step<A> {
         let (field, value) =
             self.action.values().find(|(field, _)| field.name == name).expect("a known field");
         let notation = field.notation();
-        let is_role = field.is_member() && self.naming == Naming::ByRole;
         let text = match value {
-            Value::Number(LEADER) if is_role => "leader".to_owned(),
-            Value::Number(position @ LEADER..) if is_role => {
-                format!("follower-{}", position - LEADER)
+            Value::Number(_) | Value::Set(_) if field.is_member() => {
+                format_members(value.numbers(), self.naming)
             }
             _ => notation.format(value),
         };
@@ -169,6 +167,10 @@ impl<A: AnyAction> Step<A> {
     /// give one step for each combination.
     pub fn parse(keyword: &str, words: &[&str]) -> Result<Vec<Self>, String> {
         let Some(kind) = A::find_kind(keyword) else {
+            if keyword.eq_ignore_ascii_case(expectation::KEYWORD) {
+                return Err("only the core simulator's schedules can `expect`; remove it".into());
+            }
+
             let known: Vec<_> = A::KINDS.iter().map(|kind| kind.keyword).collect();
             return Err(format!(
                 "unknown action `{keyword}`; expected one of {}",
@@ -190,10 +192,14 @@ impl<A: AnyAction> Step<A> {
             let notation = field.notation();
             let value = if is_persistent && field.name == "lasting" {
                 Value::Number(PERSISTENT_MICROS_MIN)
-            } else if field.is_member() {
+            } else if field.is_member() && !notation.has_word(pairs.required(&notation)?) {
                 let members = parse_members(notation.key, pairs.required(&notation)?, &mut naming)?;
-                let (_, members) = sets.push_mut((field.name, members));
-                Value::Number(members[0])
+                if notation.has_sets {
+                    Value::set_of(&members).ok_or_else(|| unknown_member_in_set(notation.key))?
+                } else {
+                    let (_, members) = sets.push_mut((field.name, members));
+                    Value::Number(members[0])
+                }
             } else {
                 notation.parse(pairs.required(&notation)?)?
             };
@@ -256,8 +262,35 @@ fn parse_persistence(pairs: &Pairs<'_>) -> Result<bool, String> {
     Ok(true)
 }
 
+fn unknown_member_in_set(key: &str) -> String {
+    format!("`{key}` names a member that does not exist; write ids from 1 to {SET_MEMBERS_MAX}")
+}
+
+/// Returns the id of the member with this position in [`Naming::ByRole`].
+pub(super) const fn member_at(position: u64, leader: u64) -> u64 {
+    match position {
+        LEADER => leader,
+        _ if position == leader => 1,
+        _ => position,
+    }
+}
+
+/// The inverse of [`parse_members`].
+pub(super) fn format_members(members: impl Iterator<Item = u64>, naming: Naming) -> String {
+    let name = |member| match (naming, member) {
+        (Naming::ByRole, LEADER) => "leader".to_owned(),
+        (Naming::ByRole, LEADER..) => format!("follower-{}", member - LEADER),
+        _ => member.to_string(),
+    };
+    members.map(name).collect::<Vec<_>>().join(",")
+}
+
 /// Parses members that are separated by commas. `naming` is that of the line's earlier members.
-fn parse_members(key: &str, text: &str, naming: &mut Option<Naming>) -> Result<Vec<u64>, String> {
+pub(super) fn parse_members(
+    key: &str,
+    text: &str,
+    naming: &mut Option<Naming>,
+) -> Result<Vec<u64>, String> {
     let mut members = Vec::new();
     for name in text.split(',') {
         let (own_naming, member) = parse_member(key, name)?;

@@ -1,21 +1,42 @@
 //! The values of settings and of the fields of actions, and their text: a word, or a decimal number
 //! with a unit. No conversion rounds, so a printed value parses to itself.
 
+use super::step::{Naming, format_members};
 use std::ops::RangeInclusive;
 
 /// The value of a field of any type.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Value {
     Number(u64),
     Word(&'static str),
+    /// Several numbers from 1 to 64, of which `n` is bit `n - 1`.
+    Set(u64),
 }
 
 impl Value {
     pub const fn number(self) -> Option<u64> {
         match self {
             Self::Number(number) => Some(number),
-            Self::Word(_) => None,
+            Self::Word(_) | Self::Set(_) => None,
         }
+    }
+
+    /// Returns the value for these distinct numbers, or `None` if a set can't hold one of them.
+    pub fn set_of(numbers: &[u64]) -> Option<Self> {
+        if let [number] = numbers {
+            return Some(Self::Number(*number));
+        }
+
+        let bit = |number: &u64| 1_u64.checked_shl(number.checked_sub(1)?.try_into().ok()?);
+        numbers.iter().try_fold(0, |bits, number| Some(bits | bit(number)?)).map(Self::Set)
+    }
+
+    /// Returns the number, or those of the set in ascending order.
+    pub fn numbers(self) -> impl Iterator<Item = u64> {
+        let bits = if let Self::Set(bits) = self { bits } else { 0 };
+        let length = u64::BITS - bits.leading_zeros();
+        let in_set = (0..length).filter(move |bit| bits >> bit & 1 == 1);
+        self.number().into_iter().chain(in_set.map(|bit| u64::from(bit) + 1))
     }
 }
 
@@ -25,6 +46,8 @@ pub trait FieldType: Copy {
     const WORDS: &[&str] = &[];
     /// Whether some values are numbers.
     const HAS_NUMBERS: bool = true;
+    /// Whether some values are sets.
+    const HAS_SETS: bool = false;
 
     fn value(self) -> Value;
 
@@ -214,6 +237,7 @@ pub struct Notation {
     pub unit: Unit,
     pub words: &'static [&'static str],
     pub has_numbers: bool,
+    pub has_sets: bool,
     min: u64,
     max: u64,
 }
@@ -221,8 +245,15 @@ pub struct Notation {
 impl Notation {
     /// Returns the notation of a field of the type `T`, without a unit or bounds.
     pub const fn of<T: FieldType>(key: &'static str) -> Self {
-        let has_numbers = T::HAS_NUMBERS;
-        Self { key, unit: Unit::Plain, words: T::WORDS, has_numbers, min: 0, max: u64::MAX }
+        Self {
+            key,
+            unit: Unit::Plain,
+            words: T::WORDS,
+            has_numbers: T::HAS_NUMBERS,
+            has_sets: T::HAS_SETS,
+            min: 0,
+            max: u64::MAX,
+        }
     }
 
     pub const fn number(key: &'static str, unit: Unit) -> Self {
@@ -241,7 +272,12 @@ impl Notation {
         match value {
             Value::Number(number) => self.unit.format(number),
             Value::Word(word) => word.to_owned(),
+            Value::Set(_) => format_members(value.numbers(), Naming::ById),
         }
+    }
+
+    pub fn has_word(&self, text: &str) -> bool {
+        self.words.iter().any(|word| word.eq_ignore_ascii_case(text))
     }
 
     /// Formats ` KEY=VALUE`, with the space that separates it from the previous word.

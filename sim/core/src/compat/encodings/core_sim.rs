@@ -74,6 +74,7 @@ impl Plan {
             islands: self.islands.iter().copied().map(super::decode_site).collect(),
             links: self.links.clone(),
             steps,
+            expectations: Vec::new(),
         }
     }
 
@@ -98,6 +99,10 @@ impl Plan {
 
     /// Like [`encode`](Self::encode), but fails if anything is lost.
     pub(in crate::compat) fn encode_exactly(plan: &schedule::Plan) -> Result<Self, Problem> {
+        if let Some(expectation) = plan.expectations.first() {
+            return Err(super::inexpressible(expectation.item(), &expectation.to_string()));
+        }
+
         let released = Self::encode(plan);
         let decoded = released.decode();
         super::check_settings(&plan.settings, &decoded.settings)?;

@@ -4,9 +4,9 @@
 use crate::common::random::Random;
 use crate::common::schedule::Mode;
 use crate::common::schedule::actions::{AnyAction, Kind};
-use crate::common::schedule::value::Value;
+use crate::common::schedule::value::{FieldType, Value};
 use crate::common::units::{MILLISECOND, SECOND};
-use crate::core_sim::schedule::{Action, Class, Settings, Variation};
+use crate::core_sim::schedule::{Action, Class, Recipient, Settings, Variation};
 
 type Actions = Vec<(u64, Action)>;
 
@@ -625,6 +625,7 @@ impl ScenarioBuilder<'_> {
             let word = self.random.pick(&words);
             let action = Action::build(word, |key| {
                 Value::Number(match key {
+                    "at" => return Recipient::Leader.value(),
                     "member" => member,
                     "lasting" => self.between_millis(1, 400),
                     "period" => self.between_millis(20, 100),

@@ -3,7 +3,7 @@
 use crate::common::random::Random;
 use crate::common::schedule::Site;
 use crate::common::units::MILLISECOND;
-use crate::core_sim::schedule::{Action, Plan, Step};
+use crate::core_sim::schedule::{Action, Plan, Recipient, Step};
 use crate::core_sim::topology;
 
 /// Makes the last founding voter the witness or, in some plans, a member that joins later.
@@ -33,7 +33,8 @@ pub(super) fn add(plan: &mut Plan) {
         settings.voters -= 1;
         let times =
             (1..=JOIN_ATTEMPTS).map(|attempt| attempt * settings.faults_end / (2 * JOIN_ATTEMPTS));
-        plan.steps.extend(times.map(|time| (time, Action::Join { member: witness }.into())));
+        let join = Action::Join { member: witness, at: Recipient::Leader };
+        plan.steps.extend(times.map(|time| (time, join.clone().into())));
     }
 
     if !keeps_topology {

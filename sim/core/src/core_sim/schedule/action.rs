@@ -3,6 +3,7 @@
 
 use crate::common::schedule::Site;
 use crate::common::schedule::actions::actions;
+use crate::common::schedule::value::{FieldType, Value};
 
 actions! {
     /// Cuts the direct link in the direction from one member to another. Routing notices the cut.
@@ -91,17 +92,17 @@ actions! {
     Clock "clock-jump" ClockJump { member, millis as "by" in Millis }
 
     /// Adds a voter.
-    Operator "add" Add { member }
+    Operator "add" Add { member, at: Recipient }
     /// Adds a learner.
-    Operator "add-learner" AddLearner { member }
+    Operator "add-learner" AddLearner { member, at: Recipient }
     /// Adds a member that becomes a voter once it has caught up.
-    Operator "join" Join { member }
+    Operator "join" Join { member, at: Recipient }
     /// Removes a member.
-    Operator "remove" Remove { member }
+    Operator "remove" Remove { member, at: Recipient }
     /// Removes the leader.
     Operator "remove-leader" RemoveLeader {}
-    /// Replaces a member by another, through a joint configuration.
-    Operator "replace" Replace { member, leaves }
+    /// Replaces some members by others, through a joint configuration.
+    Operator "replace" Replace { member: Members, leaves: Members, at: Recipient }
     /// Transfers leadership.
     Operator "transfer" Transfer { member }
     /// Lets a member's election timer expire now.
@@ -119,6 +120,45 @@ actions! {
     Client "read" Read { client, key, at }
     /// Reads a key under the leader's lease, through the member `at`.
     Client "lease-read" LeaseRead { client, key, at }
+}
+
+/// The member that is asked for a membership change.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Recipient {
+    /// The running leader with the highest term.
+    Leader,
+    Member(u64),
+}
+
+impl FieldType for Recipient {
+    const WORDS: &[&str] = &["leader"];
+
+    fn value(self) -> Value {
+        match self {
+            Self::Leader => Value::Word("leader"),
+            Self::Member(id) => Value::Number(id),
+        }
+    }
+
+    fn from_value(value: Value) -> Self {
+        value.number().map_or(Self::Leader, Self::Member)
+    }
+}
+
+/// One member, or several that one action changes together.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Members(Value);
+
+impl FieldType for Members {
+    const HAS_SETS: bool = true;
+
+    fn value(self) -> Value {
+        self.0
+    }
+
+    fn from_value(value: Value) -> Self {
+        Self(value)
+    }
 }
 
 impl Action {

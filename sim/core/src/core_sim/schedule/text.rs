@@ -11,9 +11,11 @@
 use super::links::LinkLines;
 use super::{Link, Plan, Settings, Step};
 use crate::common::schedule::cluster::{self, FROM, ID, ISLAND, JITTER, LATENCY, MemberLines, TO};
+use crate::common::schedule::expectation::Expectation;
 use crate::common::schedule::settings::AnySettings;
 use crate::common::schedule::text::{File, Format, Pairs, step_line};
 use crate::common::schedule::{Site, TextError};
+use crate::common::units::SECOND;
 
 pub const FORMAT: Format =
     Format { name: "holm-schedule", oldest_version: 2, worded_version: 4, version: 5 };
@@ -44,20 +46,27 @@ impl Plan {
             text += &format!("link{}\n", pairs.concat());
         }
 
-        for (time, step) in &self.steps {
-            text += &step_line(*time, &format_step(step));
+        let mut lines: Vec<_> =
+            self.steps.iter().map(|(time, step)| step_line(*time, &format_step(step))).collect();
+        for expectation in self.expectations.iter().rev() {
+            let line = step_line(expectation.time, &expectation.to_string());
+            lines.insert(expectation.steps_before, line);
         }
-        text
+        text + &lines.concat()
     }
 
     /// Returns the settings that this plan's file need not state.
     fn default_settings(&self) -> Settings {
         let usual = Settings::default();
+        let deadline = self.expectations.iter().map(Expectation::deadline).max();
+        let end_of_expectations = deadline.map(|deadline| deadline.saturating_add(SECOND));
+        let end = cluster::end_of_steps(&self.steps).max(end_of_expectations);
+
         Settings {
             exact: true,
             voters: self.settings.members,
             check_quorum: self.settings.pre_vote,
-            faults_end: cluster::end_of_steps(&self.steps).unwrap_or(usual.faults_end),
+            faults_end: end.unwrap_or(usual.faults_end),
             ..usual
         }
     }
@@ -72,7 +81,8 @@ impl Plan {
         let mut plan = Self::default();
         file.parse_settings(&mut plan.settings)?;
         plan.parse_topology(&file)?;
-        plan.steps = file.parse_steps()?;
+        plan.steps = file.without_expectations().parse_steps()?;
+        plan.expectations = file.parse_expectations(&plan.steps)?;
 
         if file.version == FORMAT.version {
             let defaults = plan.default_settings();

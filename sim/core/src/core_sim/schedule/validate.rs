@@ -2,9 +2,11 @@
 
 use super::settings::FAULTS_END_MAX;
 use super::{Action, Plan, Settings};
+use crate::common::schedule::deviation::AFTER_FAULTS_END;
 use crate::common::schedule::text::{Item, Problem};
+use crate::common::schedule::value::Unit;
 use crate::common::schedule::{Mode, Site, cluster};
-use crate::common::units::MILLISECOND;
+use crate::common::units::{MILLISECOND, SECOND};
 
 impl Plan {
     pub fn validate(&self) -> Result<(), Problem> {
@@ -24,6 +26,7 @@ impl Plan {
         if self.settings.exact || self.settings.faults_end > FAULTS_END_MAX {
             cluster::check_ends(&self.steps, FAULTS_END_MAX)?;
         }
+        self.validate_expectations()?;
         self.validate_elections()?;
         cluster::check_segment_size(self.settings.segment_bytes)?;
         cluster::check_member_count(self.islands.len(), members)?;
@@ -34,6 +37,24 @@ impl Plan {
             step.check_members(members).map_err(at_step)?;
             cluster::check_request(step.action.field("client"), step.action.field("key"), keys)
                 .map_err(at_step)?;
+        }
+        Ok(())
+    }
+
+    fn validate_expectations(&self) -> Result<(), Problem> {
+        let latest = FAULTS_END_MAX - SECOND;
+        for expectation in &self.expectations {
+            expectation.check_members(self.settings.members)?;
+            if expectation.deadline() > latest {
+                let latest = Unit::Micros.format(latest);
+                let what = format!("the expectation ends too late; write at most {latest}");
+                return Err(expectation.item().problem(what));
+            }
+
+            // The run may end at any time after that.
+            if expectation.deadline() >= self.settings.faults_end {
+                return Err(expectation.item().problem(AFTER_FAULTS_END));
+            }
         }
         Ok(())
     }
