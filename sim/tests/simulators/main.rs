@@ -13,6 +13,7 @@ mod metrics;
 mod node;
 mod protocols;
 mod restarts;
+mod scenarios;
 mod scratch;
 mod shrinking;
 mod topology;
