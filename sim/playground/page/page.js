@@ -84,10 +84,14 @@ function showRun(run) {
 
   // The viewer has the details that follow the first clause.
   const [, checker, cause] = /^(.*?): ([^;]*)/.exec(run.violation ?? "") ?? [];
-  const verdict = checker ? `the check “${checker}” fails: ${cause}.` : "this run passes.";
+  const isUnexpected = checker === "expectation";
+  let verdict = checker ? `the check “${checker}” fails: ${cause}.` : "this run passes.";
+  if (isUnexpected) verdict = `the run misses its situation: ${cause}. Change or remove that line.`;
+
+  const failure = isUnexpected ? "error" : "broken";
   const condition = isRestored ? "With the rule restored," : "Without the rule,";
   setStatus(
-    run.violation ? "broken" : "passed",
+    run.violation ? failure : "passed",
     [run.origin, condition, verdict, ...run.remarks].join(" ").trim(),
   );
 

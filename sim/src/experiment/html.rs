@@ -96,7 +96,11 @@ fn section(report: &Report, metric: &Metric) -> String {
 fn against_time(all: &[(&Series, &Distribution)], title: &str, limit: f64) -> String {
     let lines = all.iter().map(|(series, distribution)| {
         let midpoints = (0..).map(|number| (f64::from(number) + 0.5) * series.interval);
-        let points = midpoints.zip(&distribution.timeline).map(|(x, y)| point(x, *y)).collect();
+        let points = midpoints.zip(&distribution.timeline).enumerate().map(|(interval, (x, y))| {
+            let is_lower_bound = distribution.bounded_intervals.contains(&interval);
+            Some(Point { is_lower_bound, ..point(x, *y)? })
+        });
+        let points = points.collect();
         Line { choices: series.choices.clone(), points }
     });
     let lines: Vec<_> = lines.collect();

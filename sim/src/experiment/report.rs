@@ -9,6 +9,7 @@ use super::styles::Styles;
 use super::units::{MICROS_PER_MILLI, MICROS_PER_SECOND};
 use super::{Experiment, html, plot};
 use crate::trace::provenance::Provenance;
+use std::collections::BTreeSet;
 use std::fmt;
 use std::io;
 use std::iter::once;
@@ -111,6 +112,8 @@ pub(super) struct Distribution {
     pub(super) has_lower_bound: [bool; 3],
     /// The mean in each interval, across the seeds. Only the metrics of requests have a timeline.
     pub(super) timeline: Vec<Estimate>,
+    /// The intervals in which some value is a lower bound.
+    pub(super) bounded_intervals: BTreeSet<usize>,
     /// For a latency, the throughput of the same requests.
     pub(super) throughput: Option<Estimate>,
 }
@@ -419,9 +422,12 @@ impl Series {
         let latency = self.distribution(latency_name, "ms", meaning);
         let figures = latency.add(latencies);
         latency.add_timeline(latencies_ms.map(Estimate::mean));
+        let has_failures = |interval: &usize| failure_percentages[*interval].mean() > Some(0.0);
+        latency.bounded_intervals.extend((0..INTERVALS).filter(has_failures));
         latency.throughput.get_or_insert_default().add(rate);
 
-        let meaning = "The responses per second of the measured time, including late ones.";
+        let meaning = "The responses per second of the measured time, including late ones and \
+                       those to the requests of the warm-up.";
         let throughput = self.distribution(throughput_name, "1/s", meaning);
         throughput.add([Sample::exact(rate_thousandths)]);
         throughput.add_timeline(responses.map(|count| Some(count as f64 / interval_seconds)));

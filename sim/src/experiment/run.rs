@@ -137,16 +137,19 @@ impl<'a, P: Protocol> Run<'a, P> {
         self.faults.run(&mut self.cluster, &mut self.clients, start..end)?;
         let mut measurements = self.extract(warm_up, start..end);
 
-        // The outages are taken before the drain, whose length depends on the clients' timeout.
         self.cluster.trace.record(end, || TraceEvent::Phase { phase: "drain" });
+        self.await_recovery(end)?;
+
+        // The drain's length depends on the clients' timeout. It may reveal the end of an outage,
+        // but a lower bound stops here.
+        let observed_until = self.cluster.now;
+        self.clients.drain(&mut self.cluster, end)?;
         if self.scenario.workload.rate > 0 {
-            self.await_recovery(end)?;
-            measurements.longest_pause = Some(self.longest_pause(start..end));
-            measurements.failovers =
-                self.faults.times.iter().map(|at| self.failover(*at)).collect();
+            measurements.longest_pause = Some(self.longest_pause(start..end, observed_until));
+            let failovers = self.faults.times.iter().map(|at| self.failover(*at, observed_until));
+            measurements.failovers = failovers.collect();
         }
 
-        self.clients.drain(&mut self.cluster, end)?;
         measurements.requests = std::mem::take(&mut self.clients.requests);
         Ok(measurements)
     }
@@ -176,6 +179,10 @@ impl<'a, P: Protocol> Run<'a, P> {
 
     /// Runs the cluster beyond `end`, until a commit has ended the last pause and every failover.
     fn await_recovery(&mut self, end: u64) -> Result<(), Violation> {
+        if self.scenario.workload.rate == 0 {
+            return Ok(());
+        }
+
         let last_fault = self.faults.times.last().copied().unwrap_or(0);
         let is_recovery =
             |commit: &Commit| commit.committed_at >= end && commit.proposed_at >= last_fault;
@@ -184,7 +191,7 @@ impl<'a, P: Protocol> Run<'a, P> {
     }
 
     /// Returns the longest time without a commit that begins in the `measured` time.
-    fn longest_pause(&self, measured: Range<u64>) -> Sample {
+    fn longest_pause(&self, measured: Range<u64>, observed_until: u64) -> Sample {
         let mut previous = measured.start;
         let mut longest = 0;
         for &Commit { committed_at, .. } in &self.clients.commits {
@@ -195,16 +202,16 @@ impl<'a, P: Protocol> Run<'a, P> {
         }
 
         if previous < measured.end {
-            return Sample::lower_bound(longest.max(self.cluster.now - previous));
+            return Sample::lower_bound(longest.max(observed_until - previous));
         }
         Sample::exact(longest)
     }
 
     /// Returns the time from a fault to the first commit of a later proposal.
-    fn failover(&self, fault_time: u64) -> Sample {
+    fn failover(&self, fault_time: u64, observed_until: u64) -> Sample {
         match self.clients.commits.iter().find(|commit| commit.proposed_at >= fault_time) {
             Some(commit) => Sample::exact(commit.committed_at - fault_time),
-            None => Sample::lower_bound(self.cluster.now - fault_time),
+            None => Sample::lower_bound(observed_until - fault_time),
         }
     }
 

@@ -2,8 +2,8 @@
 
 use super::progress::ShrinkDisplay;
 use super::{ScheduleSource, Simulator};
-use crate::common::schedule::expectation;
 use crate::common::schedule::file::ScheduleFile;
+use crate::common::schedule::{deviation, expectation};
 use crate::{Shrunk, Tracing};
 use std::path::Path;
 
@@ -54,9 +54,9 @@ pub(super) fn shrink<S: Simulator>(
     let Some(violation) = simulator.run(schedule, Tracing::Off)?.violation else {
         return Err(format!("seed {seed} violates no invariant: {}", schedule.summary()));
     };
-    if violation.checker == expectation::CHECKER {
+    if [deviation::CHECKER, expectation::CHECKER].contains(&violation.checker) {
         return Err(format!(
-            "only a violation can be shrunk, but an expectation ends the run first; correct or \
+            "only a violation can be shrunk, but a line of the schedule fails first; correct or \
              remove it: {}",
             violation.says
         ));

@@ -68,6 +68,10 @@ impl Simulation {
             _ => unreachable!("not a membership change: {change:?}"),
         };
 
+        if is_exact && let Some(reason) = self.find_idle_replacement(leader, change) {
+            return Err(reason);
+        }
+
         // Generated plans name one pair. The next pair joins that change if it has a learner.
         if let (Some(joins), Some(leaves)) = (change.field("member"), change.field("leaves")) {
             let next = |id: u64| id % self.plan.settings.members + 1;
@@ -83,6 +87,21 @@ impl Simulation {
         // it.
         let leave = if !is_exact && random.one_in(4) { Leave::Asked } else { Leave::Automatic };
         self.submit_change(leader, steps, leave).and(result)
+    }
+
+    /// Returns why `replace` would not change one of its members as written, although the leader
+    /// accepts it for the sake of the others.
+    fn find_idle_replacement(&self, leader: usize, change: &Action) -> Option<String> {
+        let Action::Replace { member: joins, leaves, .. } = change else { return None };
+        let configuration = self.members[leader].running.as_ref()?.raft.configuration();
+        let is_voter = |id: &u64| configuration.is_voter(self.members[index_of_member(*id)].me);
+
+        let stays = |id: &u64| joins.value().numbers().any(|joining| joining == *id);
+        let is_absent = |id: &u64| configuration.member(NodeId(*id)).is_none();
+        if let Some(id) = leaves.value().numbers().find(|id| stays(id) || is_absent(id)) {
+            return Some(format!("member {id} can't leave, because it joins or is no member"));
+        }
+        joins.value().numbers().find(is_voter).map(|id| format!("member {id} is a voter already"))
     }
 
     /// Returns whether the member is a learner in the configuration of `leader`.

@@ -41,8 +41,9 @@ pub const CLIENT_IS_BUSY: &str = "the client still waits for a response; write a
 pub const AFTER_FAULTS_END: &str = "`faults_end` comes first; raise or remove that setting";
 pub const OUTAGE_IS_LATE: &str = "`until=progress` must wait for the earlier faults to end";
 pub const NO_PROGRESS: &str = "the remaining members can make no progress; write `for`";
-pub const CANNOT_CAMPAIGN: &str = "the member leads, is no voter, has just started or connected, \
-    lacks committed entries, or is bound to its leader by `check_quorum`";
+pub const CANNOT_CAMPAIGN: &str = "the member leads, is no voter, lacks committed entries, \
+    is bound to its leader by `check_quorum`, or still exchanges reports because it or a peer has \
+    just started or connected";
 
 /// The deviations of one run.
 #[derive(Default)]
