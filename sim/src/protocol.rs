@@ -1,11 +1,15 @@
-//! Runs any sans-IO consensus core under the core simulator's networks, crashes and shrinking.
+//! Tests any sans-IO consensus core on simulated networks and disks.
 //!
-//! Implement [`Protocol`] for one member, and call [`check`]. The checkers treat the members as
-//! black boxes:
+//! Implement [`Protocol`] for one member, and call [`check`] or [`sweep`]. They aim faults at the
+//! moments when a member campaigns, votes, wins, acknowledges or commits. A failure is a shrunk
+//! schedule, which [`run`] repeats with a trace. The checkers treat the members as black boxes:
 //!
-//! - *agreement*: all members commit the same sequence of commands, also across restarts.
-//! - *validity*: each committed command was proposed.
+//! - *agreement*: all members commit the same sequence of commands, also across restarts and power
+//!   cuts.
+//! - *validity*: each committed command was proposed, byte for byte, and is committed only once.
 //! - *election safety*: each term has at most one leader.
+//! - *linearizability*: a read observes all that was acknowledged or read before it began.
+//! - *snapshots*: a member restores only intact snapshots, and none that is older than its state.
 //! - *liveness*: once the faults have ended, all members commit a new command.
 //! - *own assertions*: no member panics.
 //!
@@ -21,34 +25,33 @@
 
 #[cfg_attr(not(feature = "cli"), expect(dead_code, reason = "parts serve only experiments"))]
 pub(crate) mod black_box;
+mod check;
 mod holm;
 
 pub use self::holm::Holm;
+pub use check::{Failure, Summary, check, plan, replay, run, shrink, sweep};
+#[doc(hidden)]
+pub use check::{generate, run_plan, shrink_plan};
 
-use crate::common::schedule::shrink::Shrunk;
-use crate::common::violation::Violation;
-use crate::core_sim::plan::Plan;
 use crate::trace::State;
-use black_box::Cluster;
 use holm_raft_core::PeerLink;
-use std::fmt;
-use std::ops::Range;
-
-/// The number of smaller schedules that [`check`] tries.
-const SHRINK_TRIES: u64 = 500;
 
 /// One member of a replicated log. It does no I/O, and draws random numbers only from
 /// [`Setup::seed`]. A message may be lost, delayed, duplicated or reordered.
 pub trait Protocol: Sized {
     /// The protocol's name in reports.
     const NAME: &'static str;
+    /// Whether the protocol needs links that neither duplicate nor reorder messages, as with TCP.
+    /// Generated schedules then do neither, but they still lose and delay messages.
+    const NEEDS_ORDERED_LINKS: bool = false;
     /// A message between members.
     type Message: Clone;
     /// One atomic write to the member's disk.
     type Write;
 
     /// Starts or restarts a member. `disk` holds the durable writes of its earlier processes, in
-    /// order. The member then commits its log again from the first command.
+    /// order. The member then commits its log again, from the first command or after a
+    /// [restored](Output::restore) snapshot.
     fn start(setup: &Setup, disk: &[Self::Write], out: &mut Output<Self>) -> Self;
 
     /// Advances the member's timers by one tick. `now_millis` is the reading of its clock.
@@ -57,17 +60,26 @@ pub trait Protocol: Sized {
     /// Handles a message of the member `from`.
     fn receive(&mut self, from: u64, message: Self::Message, out: &mut Output<Self>);
 
-    /// Proposes a command of at least 8 bytes. Called only on a leader, which may drop the command.
+    /// Proposes a command of at least 8 ASCII characters. Called only on a member that claims to
+    /// lead, which may drop the command.
     fn propose(&mut self, command: Vec<u8>, out: &mut Output<Self>);
 
-    /// Starts a linearizable read, which ends with [`Output::finish_read`]. Called only in
-    /// experiments, on a leader, which may drop the read. By default, all reads time out.
+    /// Starts a linearizable read, which ends with [`Output::finish_read`]. Called only on a member
+    /// that claims to lead, which may drop the read. By default, all reads time out.
     fn start_read(&mut self, number: u64, now_millis: u64, out: &mut Output<Self>) {
         let _ = (number, now_millis, out);
     }
 
-    /// Lets the election timer expire for an experiment's action `campaign`, and returns whether a
-    /// campaign has begun. By default none does, which fails the experiment.
+    /// Offers a snapshot of the state after all commands that this member has committed. The member
+    /// may store it, discard those entries, and send the snapshot to members that lack them.
+    /// Returns whether it has taken the snapshot, which by default it does not.
+    fn compact(&mut self, snapshot: Vec<u8>, out: &mut Output<Self>) -> bool {
+        let _ = (snapshot, out);
+        false
+    }
+
+    /// Lets the election timer expire for the action `campaign`, and returns whether a campaign has
+    /// begun. By default none does, which fails a written schedule or an experiment.
     fn expire_election_timer(&mut self, out: &mut Output<Self>) -> bool {
         let _ = out;
         false
@@ -151,6 +163,9 @@ pub struct Setup {
     pub election_ticks_max: u32,
     /// The heartbeat interval, in ticks.
     pub heartbeat_ticks: u32,
+    /// The most entries that one message should carry. A protocol that follows it is tested better,
+    /// because some faults need a leader that has replicated only a part of its log.
+    pub append_entries_max: u64,
     /// Whether to protect a working leader from elections, by pre-vote in Raft.
     pub pre_vote: bool,
     /// Whether a leader without a quorum steps down, and a member with a leader refuses votes.
@@ -167,12 +182,24 @@ pub struct Setup {
 pub struct Output<P: Protocol>(pub(crate) Vec<Effect<P>>);
 
 pub(crate) enum Effect<P: Protocol> {
-    Send { to: u64, frame: Frame<P::Message>, payload_bytes: u64, is_urgent: bool },
+    Send { to: u64, frame: Frame<P::Message>, payload_bytes: u64, priority: Priority },
     Commit(Vec<u8>),
+    Restore(Vec<u8>),
+    Log(String),
     FinishRead(u64),
     Persist(P::Write),
     SaveMetadata(Vec<u8>),
     WaitForDisk,
+}
+
+/// How the network treats a message.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Priority {
+    /// It overtakes the others on a TCP connection.
+    Urgent,
+    Normal,
+    /// Like `Normal`, but the fault `drop-entries` drops it.
+    Entries,
 }
 
 /// What the network carries from one member to another.
@@ -184,18 +211,28 @@ pub(crate) enum Frame<M> {
 
 impl<P: Protocol> Output<P> {
     /// Sends a message. `payload_bytes` is the size of its commands or other bulk data, to which
-    /// the network adds a header of 64 bytes.
+    /// the network adds a header of 64 bytes. The fault `drop-entries` drops the messages for which
+    /// it is not 0.
     pub fn send(&mut self, to: u64, message: P::Message, payload_bytes: usize) {
+        let priority = if payload_bytes > 0 { Priority::Entries } else { Priority::Normal };
+        self.send_with(priority, to, message, payload_bytes);
+    }
+
+    fn send_with(
+        &mut self,
+        priority: Priority,
+        to: u64,
+        message: P::Message,
+        payload_bytes: usize,
+    ) {
         let payload_bytes = payload_bytes as u64;
-        let frame = Frame::Message(message);
-        self.0.push(Effect::Send { to, frame, payload_bytes, is_urgent: false });
+        self.0.push(Effect::Send { to, frame: Frame::Message(message), payload_bytes, priority });
     }
 
     /// Sends a message without bulk data. On the TCP connections of an experiment, it overtakes the
     /// queued messages of [`send`](Self::send).
     pub fn send_urgent(&mut self, to: u64, message: P::Message) {
-        let frame = Frame::Message(message);
-        self.0.push(Effect::Send { to, frame, payload_bytes: 0, is_urgent: true });
+        self.send_with(Priority::Urgent, to, message, 0);
     }
 
     /// Sends an opaque, urgent message to the [`Protocol::receive_control`] of a member. The
@@ -203,7 +240,7 @@ impl<P: Protocol> Output<P> {
     pub fn send_control(&mut self, to: u64, data: Vec<u8>) {
         let payload_bytes = data.len() as u64;
         let frame = Frame::Control(data);
-        self.0.push(Effect::Send { to, frame, payload_bytes, is_urgent: true });
+        self.0.push(Effect::Send { to, frame, payload_bytes, priority: Priority::Urgent });
     }
 
     /// Responds to a read with the state after the commands that this member has committed so far.
@@ -214,6 +251,17 @@ impl<P: Protocol> Output<P> {
     /// Reports the next command of the log as committed.
     pub fn commit(&mut self, command: Vec<u8>) {
         self.0.push(Effect::Commit(command));
+    }
+
+    /// Replaces the member's state by a snapshot that [`Protocol::compact`] has given to any
+    /// member. The next commit is the first command after it.
+    pub fn restore(&mut self, snapshot: Vec<u8>) {
+        self.0.push(Effect::Restore(snapshot));
+    }
+
+    /// Adds a line to the trace.
+    pub fn log(&mut self, line: impl Into<String>) {
+        self.0.push(Effect::Log(line.into()));
     }
 
     /// Starts a write. Writes become durable in order, and a power cut loses the newest ones.
@@ -228,82 +276,9 @@ impl<P: Protocol> Output<P> {
         self.0.push(Effect::SaveMetadata(record));
     }
 
-    /// Holds back the remaining messages and commits of this call until all earlier writes are
+    /// Holds back the remaining messages, commits and restores of this call until all earlier writes are
     /// durable.
     pub fn wait_for_disk(&mut self) {
         self.0.push(Effect::WaitForDisk);
     }
-}
-
-/// A seed that has violated an invariant. `Display` shows the violation and the shrunk schedule.
-#[derive(Clone, Debug)]
-#[non_exhaustive]
-pub struct Failure {
-    /// The seed.
-    pub seed: u64,
-    /// The violation in the shrunk schedule.
-    pub violation: Violation,
-    /// The shrunk schedule, for [`replay`].
-    pub plan: Plan,
-}
-
-impl fmt::Display for Failure {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "seed {}: {}\n{}", self.seed, self.violation, self.plan.decode().text())
-    }
-}
-
-impl std::error::Error for Failure {}
-
-/// Runs the [`plan`] of each seed, and returns the total number of committed commands.
-///
-/// # Errors
-/// Returns the first seed that violates an invariant, with its shrunk schedule.
-pub fn check<P: Protocol>(seeds: Range<u64>) -> Result<u64, Box<Failure>> {
-    let mut commits = 0;
-    for seed in seeds {
-        let plan = plan(seed);
-        let violation = match replay::<P>(&plan) {
-            Ok(count) => {
-                commits += count;
-                continue;
-            }
-            Err(violation) => violation,
-        };
-
-        let failure = match shrink::<P>(&plan, SHRINK_TRIES) {
-            Some(Shrunk { plan, checker, says, .. }) => {
-                Failure { seed, violation: Violation { checker, says }, plan }
-            }
-            // The violation did not recur, so the protocol is not deterministic.
-            None => Failure { seed, violation, plan },
-        };
-        return Err(Box::new(failure));
-    }
-    Ok(commits)
-}
-
-/// Generates the core simulator's schedule for a seed, reduced to the actions that apply to any
-/// protocol: link faults, kills, power cuts, pauses, disk stalls and writes.
-#[must_use]
-pub fn plan(seed: u64) -> Plan {
-    Plan::encode(&black_box::generate(seed))
-}
-
-/// Runs a schedule, and returns the number of committed commands. Other actions than those of
-/// [`plan`] are skipped.
-///
-/// # Errors
-/// Returns the first violated invariant.
-pub fn replay<P: Protocol>(plan: &Plan) -> Result<u64, Violation> {
-    let outcome = Cluster::<P>::replay(plan.decode_timed());
-    outcome.violation.map_or(Ok(outcome.commits), Err)
-}
-
-/// Shrinks a failing schedule, using at most `tries_max` runs. Returns `None` if it does not fail.
-#[must_use]
-pub fn shrink<P: Protocol>(plan: &Plan, tries_max: u64) -> Option<Shrunk<Plan>> {
-    // Each candidate is a public plan, so that the result replays exactly.
-    let run = |candidate: Plan| Cluster::<P>::replay(candidate.decode_timed());
-    crate::common::schedule::shrink::shrink(&run, plan, tries_max)
 }

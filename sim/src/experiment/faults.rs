@@ -1,16 +1,15 @@
 //! Injects the faults of one run. A `[[faults]]` table becomes schedule lines when it is due, so
-//! that both notations have the same effects and the same obstacles.
+//! that both notations have the same effects.
 
 use super::clients::Clients;
-use super::lines::split_off_repetitions;
 use super::scenario::{Fault, FaultKind, Names, Scenario};
 use crate::Random;
 use crate::common::schedule::deviation::{self, Deviations};
 use crate::common::schedule::step::{Naming, Roles};
 use crate::common::violation::Violation;
-use crate::core_sim::schedule::{Action, Step};
+use crate::core_sim::schedule::{Action, Class, Step};
 use crate::protocol::Protocol;
-use crate::protocol::black_box::Cluster;
+use crate::protocol::black_box::{Cluster, split_off_repetitions};
 use crate::trace::TraceEvent;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -139,7 +138,14 @@ impl<'a> Faults<'a> {
         let mut begun = 0;
         for action in &actions {
             let step = Step { is_optional: true, ..action.clone().into() };
-            begun += usize::from(self.begin_step(cluster, &step)?);
+
+            // At random times, a crash may hit a member that is paused or down, and prolongs that.
+            if action.class() == Class::Process {
+                cluster.begin_regardless(&step)?;
+                begun += 1;
+            } else {
+                begun += usize::from(self.begin_step(cluster, &step)?);
+            }
         }
 
         if begun < actions.len() {

@@ -1,10 +1,9 @@
-//! An experiment's faults as the `at` lines of a schedule: their parser and their repetitions.
+//! An experiment's faults as the `at` lines of a schedule.
 
 use crate::TextError;
 use crate::common::schedule::deviation;
 use crate::common::schedule::step::{LEADER, Naming};
 use crate::common::schedule::text::{File, split_lines};
-use crate::common::units::MILLISECOND;
 use crate::core_sim::schedule::text::FORMAT;
 use crate::core_sim::schedule::{Action, Step};
 use crate::protocol::black_box::Transport;
@@ -77,23 +76,4 @@ fn check(step: &Step, transport: Transport) -> Result<(), String> {
         return Err(format!("TCP hides `{keyword}`; set `settings.transport` to \"datagram\""));
     }
     deviation::find_unsupported_value(&step.action).map_or(Ok(()), Err)
-}
-
-/// Reduces a step that repeats to its first round. Returns the delay and the step of the others.
-pub(super) fn split_off_repetitions(step: &mut Step) -> Option<(u64, Step)> {
-    let (delay, action) = match step.action {
-        Action::Flap { a, b, period, lasting } => {
-            step.action = Action::Partition { a, b, lasting: period.min(lasting) };
-            let cycle = period.saturating_mul(2);
-            let lasting = lasting.checked_sub(cycle).filter(|rest| *rest > 0)?;
-            (cycle, Action::Flap { a, b, period, lasting })
-        }
-        Action::RestartLoop { member, times, period } => {
-            step.action = Action::Kill { member, lasting: MILLISECOND };
-            let times = Some(times - 1).filter(|rest| *rest > 0)?;
-            (period, Action::RestartLoop { member, times, period })
-        }
-        _ => return None,
-    };
-    Some((delay, Step { action, ..*step }))
 }

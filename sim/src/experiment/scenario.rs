@@ -307,9 +307,6 @@ impl Scenario {
             require(is_valid, &format!("settings.{key}"), &problem)?;
         }
 
-        let lacks_check = self.settings.pre_vote && self.settings.check_quorum == Some(false);
-        require(!lacks_check, "settings.check_quorum", "pre-vote needs it; turn off both")?;
-
         let lacks_lease = self.settings.lease_reads && self.settings.check_quorum == Some(false);
         let problem = "a leader has no lease without check_quorum";
         require(!lacks_lease, "settings.lease_reads", problem)?;

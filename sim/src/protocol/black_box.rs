@@ -3,25 +3,29 @@
 
 mod faults;
 mod lines;
+mod nemesis;
 pub(crate) mod observer;
+mod payloads;
 mod peers;
+mod schedule;
 mod transport;
 
 pub(crate) use faults::generate;
+pub(crate) use lines::split_off_repetitions;
+pub(crate) use schedule::{EventName, explore, run};
 pub(crate) use transport::Transport;
 
 use super::{Effect, Frame, Output, Protocol, Setup};
 use crate::checkers::describe::seconds;
 use crate::common::active_member;
 use crate::common::clock::Clock;
-use crate::common::coverage::Coverage;
-use crate::common::outcome::{Outcome, catch_panic};
-use crate::common::units::{MILLISECOND, SECOND};
+use crate::common::units::MILLISECOND;
 use crate::common::violation::Violation;
 use crate::core_sim::network::{HEADER_BYTES, Network, index_of_member};
 use crate::core_sim::random::{MEMBER_STREAMS, RandomStreams};
 use crate::core_sim::schedule::{Action, Plan, Variation};
 use crate::trace::{State, Trace, TraceEvent};
+use nemesis::Sign;
 use observer::Observer;
 use peers::Peer;
 use std::collections::{BTreeMap, VecDeque};
@@ -29,8 +33,6 @@ use transport::{Connection, Envelope, Hop};
 
 /// The number of ticks between two reports of the reachable members.
 const CONNECTED_TICKS: u64 = 8;
-/// The pause between two commands of the liveness phase, in microseconds.
-const PROBE_MICROS: u64 = 100_000;
 /// The downtime of a member that restarts at once, in microseconds.
 const RESTART_MICROS: u64 = 1_000;
 /// More events than this at one instant mean that the members exchange messages without end.
@@ -93,6 +95,11 @@ struct Process<P: Protocol> {
 }
 
 impl<P: Protocol> Process<P> {
+    /// Returns whether a commit or a restore waits for the disk.
+    fn holds_state_change(&self) -> bool {
+        self.held.iter().any(|(_, held)| matches!(held, Effect::Commit(_) | Effect::Restore(_)))
+    }
+
     /// Records in `trace` how the state of this process, the member `node`, has changed.
     fn trace_changes(&mut self, node: u64, now: u64, trace: &mut Trace) {
         let (state, terms) = self.protocol.trace_state();
@@ -140,6 +147,8 @@ pub(crate) struct Cluster<P: Protocol> {
     pub(crate) trace: Trace,
     machines: Vec<Machine<P>>,
     pub(crate) observer: Observer,
+    /// What the members have shown since the nemesis last looked, if the run has one.
+    signs: Option<Vec<Sign>>,
 }
 
 impl<P: Protocol> Cluster<P> {
@@ -175,6 +184,7 @@ impl<P: Protocol> Cluster<P> {
             trace: Trace::default(),
             machines: (0..count).map(machine).collect(),
             observer: Observer::new(count),
+            signs: None,
             plan,
         };
 
@@ -186,54 +196,6 @@ impl<P: Protocol> Cluster<P> {
             cluster.schedule(time, Event::Begin(step.action));
         }
         cluster
-    }
-
-    /// Runs the plan's faults, and then checks that the cluster recovers.
-    pub(crate) fn replay(plan: Plan) -> Outcome {
-        let mut cluster = Self::new(plan, Options::default());
-        let result = catch_panic(|| {
-            cluster.run_until(cluster.plan.settings.faults_end)?;
-            cluster.end_faults()?;
-            cluster.check_liveness()
-        });
-
-        // The shrinker needs an `Outcome`, but most of its counters are not collected here.
-        Outcome {
-            seed: cluster.plan.settings.seed,
-            commits: cluster.observer.commits(),
-            elections: 0,
-            installed: 0,
-            operations: 0,
-            answered: 0,
-            stale_leases: 0,
-            messages: 0,
-            events: cluster.scheduled,
-            micros: cluster.now,
-            digest: 0,
-            coverage: Coverage::default(),
-            violation: result.flatten().err(),
-            trace: Trace::default(),
-        }
-    }
-
-    /// Proposes commands until all members have committed a new one. Fails if that takes longer
-    /// than the plan's `recovery_timeout`.
-    fn check_liveness(&mut self) -> Result<(), Violation> {
-        let commits_before = self.observer.commits();
-        let start = self.now;
-
-        while let Some(member) = self.observer.member_without_more_than(commits_before) {
-            if self.now - start > self.plan.settings.recovery_timeout {
-                let seconds = self.plan.settings.recovery_timeout / SECOND;
-                let says = format!("member {member} has committed no new command in {seconds} s");
-                return Err(self.observer.violation("liveness", &says));
-            }
-
-            // A command of the minimum size, for whichever member leads.
-            self.propose(None, 0)?;
-            self.run_until(self.now + PROBE_MICROS)?;
-        }
-        Ok(())
     }
 
     /// Processes all events up to the time `end`, in microseconds.
@@ -270,7 +232,7 @@ impl<P: Protocol> Cluster<P> {
         self.observer.leader().filter(|id| self.machines[index_of_member(*id)].paused == 0)
     }
 
-    /// Starts a read at the [available leader](Self::available_leader).
+    /// Starts a read at a running member that claims to lead.
     pub(crate) fn read(&mut self, leader: u64) -> Result<(), Violation> {
         let member = index_of_member(leader);
         let now_millis = self.machines[member].clock.millis(self.now);
@@ -290,6 +252,25 @@ impl<P: Protocol> Cluster<P> {
 
         let command = self.observer.new_command(leader, bytes);
         self.step(leader, |protocol, out| protocol.propose(command, out))
+    }
+
+    /// Offers a snapshot to a running member, and returns whether the member has taken it.
+    fn compact(&mut self, member: usize) -> Result<bool, Violation> {
+        let snapshot = self.observer.snapshot_of(member);
+        let mut is_taken = false;
+        self.step(member, |protocol, out| is_taken = protocol.compact(snapshot, out))?;
+        Ok(is_taken)
+    }
+
+    fn show(&mut self, sign: Sign) {
+        if let Some(signs) = &mut self.signs {
+            signs.push(sign);
+        }
+    }
+
+    /// Adds a line about a member to the trace.
+    fn trace_line(&mut self, member: usize, says: impl FnOnce() -> String) {
+        self.trace.record(self.now, || TraceEvent::Said { node: member as u64 + 1, says: says() });
     }
 
     /// Queues an event. The counter keeps simultaneous events in the order of their scheduling.
@@ -392,6 +373,7 @@ impl<P: Protocol> Cluster<P> {
             election_ticks_max: ticks(
                 settings.election_ticks_max.unwrap_or(2 * settings.election_ticks),
             ),
+            append_entries_max: settings.append_entries_max,
             pre_vote: settings.pre_vote,
             check_quorum: self.options.check_quorum.unwrap_or(settings.pre_vote),
             adaptive: settings.variation >= Variation::Adaptive,
@@ -421,6 +403,10 @@ impl<P: Protocol> Cluster<P> {
 
         self.network.up[member] = true;
         self.network.invalidate_routes();
+
+        if self.now > 0 {
+            self.show(Sign::Restarted(member));
+        }
 
         // The effects of the start are executed like those of any other call.
         self.step(member, |_, output| *output = out)
@@ -471,30 +457,37 @@ impl<P: Protocol> Cluster<P> {
         if self.trace.is_recording() {
             process.trace_changes(member as u64 + 1, self.now, &mut self.trace);
         }
-        self.observer.on_leadership(self.now, member, process.protocol.leadership())?;
+        let leadership = process.protocol.leadership();
 
         // The effects after a `WaitForDisk` are held until the writes before it are durable.
         let mut immediate = Vec::new();
         let mut awaited_writes = 0;
-        let is_commit = |effect: &Effect<P>| matches!(effect, Effect::Commit(_));
         for effect in out.0 {
             let writes = machine.disk.len() + process.pending.len();
             match effect {
                 Effect::Persist(write) => process.pending.push_back(write),
-                Effect::SaveMetadata(_) => immediate.push(effect),
+                Effect::SaveMetadata(_) | Effect::Log(_) => immediate.push(effect),
                 Effect::WaitForDisk => awaited_writes = writes,
                 _ if awaited_writes > machine.disk.len() => {
                     process.held.push_back((awaited_writes, effect));
                 }
                 // Commits keep their order, and reads follow them. These effects await no
                 // write (0), only their turn.
-                Effect::Commit(_) | Effect::FinishRead(_)
-                    if process.held.iter().any(|(_, held)| is_commit(held)) =>
+                Effect::Commit(_) | Effect::Restore(_) | Effect::FinishRead(_)
+                    if process.holds_state_change() =>
                 {
                     process.held.push_back((0, effect));
                 }
                 _ => immediate.push(effect),
             }
+        }
+
+        // The member's own log lines often explain a violation, so they precede every check.
+        for effect in immediate.extract_if(.., |effect| matches!(effect, Effect::Log(_))) {
+            self.execute(member, effect)?;
+        }
+        if self.observer.on_leadership(self.now, member, leadership)? {
+            self.show(Sign::Won(member));
         }
 
         self.start_sync(member);
@@ -507,18 +500,34 @@ impl<P: Protocol> Cluster<P> {
     /// Executes an effect of the member `from` that no longer waits for the disk.
     fn execute(&mut self, from: usize, effect: Effect<P>) -> Result<(), Violation> {
         match effect {
-            Effect::Commit(command) => return self.observer.on_commit(from, &command),
-            Effect::FinishRead(number) => return self.observer.on_read(from, number),
+            Effect::Commit(command) => {
+                let position = self.observer.position(from) + 1;
+                self.trace_line(from, || {
+                    format!("commits {} at position {position}", payloads::describe(&command))
+                });
+                if position as u64 > self.observer.commits() {
+                    self.show(Sign::Committed(from));
+                }
+                self.observer.on_commit(from, &command)?;
+            }
+            Effect::Restore(snapshot) => {
+                self.trace_line(from, || format!("restores {}", payloads::describe(&snapshot)));
+                self.show(Sign::Restored(from));
+                self.observer.on_restore(from, &snapshot)?;
+            }
+            Effect::FinishRead(number) => self.observer.on_read(from, number)?,
+            Effect::Log(line) => self.trace_line(from, || line),
             Effect::SaveMetadata(record) => self.start_metadata_sync(from, record),
-            Effect::Send { to, frame, payload_bytes, is_urgent } => {
+            Effect::Send { to, frame, payload_bytes, priority } => {
                 assert!((1..=self.machines.len() as u64).contains(&to), "there is no member {to}");
                 let to = index_of_member(to);
                 let bytes = HEADER_BYTES + payload_bytes;
                 self.observer.bytes_to[to] += bytes;
+                self.show(Sign::Sent { from, to });
 
                 // The message's id is the index that its `Sent` event gets in the trace.
                 let line = self.trace.lines().len();
-                self.send(Envelope { line, from, to, frame, bytes, is_urgent, route: Vec::new() });
+                self.send(Envelope { line, from, to, frame, bytes, priority, route: Vec::new() });
             }
             Effect::Persist(_) | Effect::WaitForDisk => unreachable!("`step` has handled these"),
         }
@@ -535,6 +544,7 @@ impl<P: Protocol> Cluster<P> {
 
         process.syncing = process.pending.len();
         let event = Event::Synced(member, machine.starts);
+        self.show(Sign::Wrote(member));
         self.schedule_sync(member, event);
     }
 

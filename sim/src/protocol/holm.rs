@@ -1,6 +1,6 @@
 //! Holm's Raft core as a [`Protocol`], with its log in a vector and without compaction.
 
-use super::{Output, Protocol, Setup};
+use super::{Output, Priority, Protocol, Setup};
 use crate::trace::State;
 use bytes::Bytes;
 use holm_raft_core::probe::View;
@@ -49,7 +49,8 @@ fn send(message: Message, out: &mut Output<Holm>) {
     let to = message.to.node.0;
     let Body::Append { entries, .. } = &message.body else { return out.send_urgent(to, message) };
     let payload_bytes = entries.iter().map(|entry| entry.data.len()).sum();
-    out.send(to, message, payload_bytes);
+    let priority = if entries.is_empty() { Priority::Normal } else { Priority::Entries };
+    out.send_with(priority, to, message, payload_bytes);
 }
 
 impl Holm {
@@ -134,12 +135,16 @@ impl Protocol for Holm {
     type Write = Persist;
 
     fn start(setup: &Setup, disk: &[Persist], out: &mut Output<Self>) -> Self {
+        let is_supported = setup.check_quorum || !setup.pre_vote;
+        assert!(is_supported, "Holm's pre-vote needs `check_quorum`; turn off both");
+
         let switch = |is_on| if is_on { Switch::On } else { Switch::Off };
         let config = Config {
             tick_millis: setup.tick_millis,
             election_ticks: setup.election_ticks,
             heartbeat_ticks: setup.heartbeat_ticks,
             stalled_write_ticks: STALLED_WRITE_TIMEOUTS * setup.election_ticks,
+            append_entries_max: setup.append_entries_max,
             pre_vote: switch(setup.pre_vote),
             check_quorum: switch(setup.check_quorum),
             ..Config::new(member_id(setup.id), Boot(setup.seed), setup.seed)

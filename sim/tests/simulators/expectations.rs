@@ -83,6 +83,13 @@ fn expectation_holds_at_its_place_or_by_its_deadline() {
         ("at 1s transfer member=3; at 2s expect member=leader vote=3 role=leader", None),
         ("at 1s kill member=leader for=1s; at 1s expect member=leader role=down", None),
         ("at 50ms expect member=follower-1 term=1", Some("there is no leader")),
+        (
+            "at 1s kill member=1 for=2s; at 1s expect member=leader term=3 within=1s
+             at 1.5s campaign member=2",
+            None,
+        ),
+        ("at 1s kill member=1 for=1s; at 1s expect member=2 leader=any", Some("has leader=1")),
+        ("at 1s try expect member=1 term=9", None),
         ("set exact off; at 1s expect member=1 term=9", Some("line 7: `expect member=1 term=9`")),
     ] {
         match (failure(lines), expected) {
@@ -109,7 +116,7 @@ fn text_keeps_expectations_and_recipients_in_place() {
     let lines = "at 1s expect member=leader,follower-2 role=down leader=any log=1,2 within=1s
         at 1s replace member=2,3 leaves=1 via=2
         at 1s expect member=1 term=2.. vote=none last=..4 commit=1..2 voters=1,3
-        at 1s expect member=2 term=3
+        at 1s try expect member=2 term=3
         at 2s remove member=3";
     let schedule = AnySchedule::parse(&text(lines)).unwrap();
 
@@ -130,7 +137,6 @@ fn invalid_expectation_is_refused_with_its_line() {
         ("at 1s expect member=1 index=2", "has no key `index`"),
         ("at 4s expect member=1 term=2 within=1s", "`faults_end` comes first"),
         ("at 9999h expect member=1 term=2", "ends too late"),
-        ("at 1s try expect member=1 term=2", "remove `try`"),
     ] {
         let error = AnySchedule::parse(&text(line)).expect_err(line);
         assert!(error.line == 6 && error.what.contains(expected), "{line}: {error}");

@@ -247,7 +247,7 @@ fn tables_meet_the_obstacles_of_lines() {
 
     let skipped: Vec<_> = report.summary("skipped faults").map(|row| row.mean).collect();
     let failovers: Vec<_> = report.summary("failover").map(|row| row.count).collect();
-    assert_eq!((skipped, failovers), (vec![0.0, 1.0, 1.0, 1.0], vec![1, 1]));
+    assert_eq!((skipped, failovers), (vec![0.0, 1.0, 1.0, 0.0], vec![1, 2]));
 }
 
 /// Returns the plots in the report's page whose title ends with `title`.
@@ -380,7 +380,6 @@ fn invalid_files_name_the_cause() {
         ("faults = [{ kind = \"kill\", target = 1, after = \"1s\" }]", "needs `at`"),
         ("faults = [{ kind = \"kill\", target = 1, at = \"1m\" }]", "may begin after the end"),
         ("faults = \"at 1s wipe member=1 for=1s\"", "line 1: `wipe` needs"),
-        ("settings.check_quorum = false", "pre-vote needs it"),
         ("settings = { pre_vote = false, check_quorum = false, lease_reads = true }", "no lease"),
         ("title = ", "line 2"),
     ] {

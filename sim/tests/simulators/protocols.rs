@@ -2,15 +2,16 @@
 
 use holm_sim::core_sim::plan::Plan;
 use holm_sim::experiment::{Experiment, Subject};
-use holm_sim::protocol::{Holm, Output, Protocol, Setup, check, replay};
+use holm_sim::protocol::{Holm, Output, Protocol, Setup, check, replay, sweep};
 use holm_sim::trace::TraceEvent;
 use std::sync::Mutex;
 
 #[test]
 fn holm_passes_and_repeats() {
-    let commits = check::<Holm>(0..40).unwrap_or_else(|failure| panic!("{failure}"));
-    assert!(commits > 1_000, "{commits}");
-    assert_eq!(check::<Holm>(0..40).ok(), Some(commits));
+    let summary = sweep::<Holm>(0..100).unwrap_or_else(|failure| panic!("{failure}"));
+    assert!(summary.commits > 1_000, "{summary}");
+    assert!(!summary.to_string().contains("not tested"), "{summary}");
+    assert_eq!(sweep::<Holm>(0..10).ok(), sweep::<Holm>(0..10).ok());
 }
 
 const CORRECT: u8 = 0;
@@ -81,7 +82,10 @@ impl<const BUG: u8> Protocol for Primary<BUG> {
     }
 
     fn start_read(&mut self, number: u64, _: u64, out: &mut Output<Self>) {
-        out.finish_read(number);
+        // A read would reveal the other bugs before the checker that each is meant for.
+        if matches!(BUG, CORRECT | READS_BEFORE_REPLAY) {
+            out.finish_read(number);
+        }
     }
 
     fn leadership(&self) -> Option<u64> {
@@ -105,14 +109,23 @@ fn caught_by<P: Protocol>(checker: &str) -> usize {
 }
 
 #[test]
+fn summary_names_what_a_protocol_lacks() {
+    let summary = sweep::<Primary<CORRECT>>(0..20).unwrap_or_else(|failure| panic!("{failure}"));
+    let text = summary.to_string();
+    let untested =
+        text.lines().filter_map(|line| line.strip_prefix("not tested: ")?.split(',').next());
+    assert_eq!(untested.collect::<Vec<_>>(), ["snapshots", "aimed campaigns"]);
+}
+
+#[test]
 fn each_checker_catches_a_broken_protocol() {
-    check::<Primary<CORRECT>>(0..20).unwrap_or_else(|failure| panic!("{failure}"));
     let actions = [
         caught_by::<Primary<SENDS_BEFORE_WRITING>>("agreement"),
         caught_by::<Primary<NEVER_RETRANSMITS>>("liveness"),
         caught_by::<Primary<ALTERS_COMMANDS>>("validity"),
         caught_by::<Primary<EVERYBODY_LEADS>>("election safety"),
         caught_by::<Primary<PANICS_ON_RESTART>>("own assertions"),
+        caught_by::<Primary<READS_BEFORE_REPLAY>>("linearizability"),
     ];
     assert!(actions.iter().all(|count| *count <= 5), "{actions:?}");
 }
@@ -129,6 +142,16 @@ fn stale_read_fails_an_experiment_and_ends_its_trace() {
     let stale = Subject::of::<Primary<READS_BEFORE_REPLAY>>();
     assert_eq!(experiment.run(&[stale]).err().unwrap().violation.checker, "linearizability");
     assert!(experiment.trace(stale, 0, 0).unwrap().text().contains("reads 0 of 3 acknowledged"));
+}
+
+#[test]
+fn only_holm_refuses_pre_vote_without_check_quorum() {
+    let text = "seeds = 1\nduration = \"1s\"\nsites.a.members = 3\nsettings.check_quorum = false";
+    let experiment = Experiment::parse(text).unwrap();
+    assert!(experiment.run(&[Subject::of::<Primary<CORRECT>>()]).is_ok());
+
+    let refusal = experiment.run(&[Subject::of::<Holm>()]).err().unwrap().violation;
+    assert!(refusal.says.contains("pre-vote needs `check_quorum`"), "{refusal}");
 }
 
 #[test]

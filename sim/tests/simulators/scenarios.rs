@@ -26,8 +26,12 @@ fn assert_reaches_its_situation(name: &str, text: &str) {
 
     let schedule = AnySchedule::parse(text).unwrap_or_else(|error| panic!("{name}: {error}"));
     for seed in 0..SEEDS {
-        let outcome = schedule.with_seed(seed).run(Tracing::Off).unwrap();
+        let outcome = schedule.with_seed(seed).run(Tracing::Kept).unwrap();
         assert_eq!(outcome.violation, None, "{name}, seed {seed}");
+
+        // The lessons' numbers have `try`, because other protocols count differently.
+        let unmet = outcome.trace.warnings().iter().find(|line| line.contains("`try expect"));
+        assert_eq!(unmet, None, "{name}, seed {seed}");
     }
 }
 

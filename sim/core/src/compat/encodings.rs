@@ -160,6 +160,14 @@ pub fn check_settings<S: AnySettings>(original: &S, decoded: &S) -> Result<(), P
     for notation in S::NOTATIONS {
         let key = notation.key;
         if original.get(key) != decoded.get(key) {
+            // This setting is usually a default, which the file does not show.
+            if key == "exact" {
+                return Err(Item::Setting(key).problem(
+                    "the type `Plan` needs the line `set exact off`; add that, or run the text \
+                     with `holm-sim replay` or `holm_sim::protocol::run`",
+                ));
+            }
+
             let line = format!("set {key} {}", notation.format(original.get(key)));
             return Err(inexpressible(Item::Setting(key), &line));
         }

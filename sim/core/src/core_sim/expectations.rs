@@ -4,7 +4,6 @@ use super::member_trace::{members_by_role, vote_of};
 use super::network::index_of_member;
 use super::{SimEvent, Simulation};
 use crate::common::schedule::expectation::{Actual, DOWN, Key, MemberStates};
-use crate::trace::TraceEvent;
 use holm_raft_core::Index;
 use holm_raft_core::probe::View;
 
@@ -28,10 +27,7 @@ impl Simulation {
     pub(super) fn begin_expectation(&mut self, idx: usize) {
         let leader = self.roles.leader_at(self.now, self.leader_number());
         let expectation = &mut self.plan.expectations[idx];
-        if let Err(failure) = expectation.resolve_roles(leader) {
-            self.violation.get_or_insert(failure);
-            return;
-        }
+        expectation.resolve_roles(leader);
 
         let within = expectation.within;
         let next_step = self.plan.steps.get(expectation.steps_before);
@@ -67,16 +63,16 @@ impl Simulation {
         }
 
         let expectation = &self.plan.expectations[idx];
-        if expectation.is_met(self) {
-            self.trace
-                .record(self.now, || TraceEvent::Note { says: format!("met: {expectation}") });
-        } else {
-            self.violation = Some(expectation.describe_failure(self));
-        }
+        let failure = expectation.find_failure(self);
+        self.violation = expectation.conclude(failure, self.now, &mut self.trace).err();
     }
 }
 
 impl MemberStates for Simulation {
+    fn leader(&self) -> Option<u64> {
+        self.leader_number()
+    }
+
     fn get(&self, member: u64, key: Key) -> Option<Actual> {
         let Some(running) = &self.members[index_of_member(member)].running else {
             return (key == Key::Role).then_some(Actual::Role(DOWN));

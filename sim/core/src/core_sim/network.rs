@@ -365,7 +365,7 @@ impl Network {
     }
 
     /// Returns whether a link on the route drops the appends with entries.
-    fn drops_entries(&mut self, mut from: usize, to: usize) -> bool {
+    pub fn drops_entries(&mut self, mut from: usize, to: usize) -> bool {
         while from != to
             && let Some(next) = self.next_hop(from, to)
         {

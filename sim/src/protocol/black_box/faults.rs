@@ -38,7 +38,8 @@ pub(crate) fn generate(seed: u64) -> Plan {
 
     // A `Protocol` has no way to replace a member, so no fault may wipe, corrupt or revert a disk.
     plan.steps.retain(|(_, step)| match &step.action {
-        Action::Put { .. } | Action::AddTo { .. } | Action::Stall { .. } => true,
+        Action::Put { .. } | Action::AddTo { .. } | Action::Read { .. } => true,
+        Action::Stall { .. } | Action::Snapshot { .. } => true,
         Action::Wipe { .. } | Action::SlowStart { .. } => false,
         other => matches!(other.class(), Class::Link | Class::Process),
     });
@@ -53,7 +54,6 @@ impl<P: Protocol> Cluster<P> {
         self.trace.begin_step(self.now, number, &Step::from(action.clone()));
 
         match action {
-            Action::Put { at, .. } | Action::AddTo { at, .. } => return self.propose(Some(at), 0),
             Action::IsolateLeader { lasting } => {
                 let Some(member) = self.observer.leader() else { return Ok(()) };
                 return self.begin(Action::Isolate { member, lasting });
@@ -138,20 +138,38 @@ impl<P: Protocol> Cluster<P> {
 
     /// Ends all active faults, and cancels those that have not begun.
     pub(super) fn end_faults(&mut self) -> Result<(), Violation> {
-        let is_action =
-            |_: &_, event: &mut Event<_>| matches!(event, Event::Begin(_) | Event::End(..));
-        let actions: Vec<_> = self.queue.extract_if(.., is_action).collect();
-
+        self.queue.retain(|_, event| !matches!(event, Event::Begin(_)));
         for machine in &mut self.machines {
             machine.planned_cuts = 0;
         }
-        for (_, event) in actions {
-            if let Event::End(_, action) = event {
-                self.end(&action)?;
-            }
-        }
+
+        self.end_faults_due_by(u64::MAX)?;
         self.network.heal();
         Ok(())
+    }
+
+    /// Ends the faults that last until `time` at most, ahead of all other events.
+    pub(super) fn end_faults_due_by(&mut self, time: u64) -> Result<(), Violation> {
+        let is_end =
+            |_: &_, event: &mut Event<_>| matches!(event, Event::End(..) | Event::EndWritten(_));
+        let ends: Vec<_> = self.queue.extract_if(..=(time, u64::MAX), is_end).collect();
+        ends.into_iter().try_for_each(|(_, event)| self.dispatch(event))
+    }
+
+    /// Brings the end of the faults in effect forward to `time`, and returns their numbers. Each end
+    /// keeps its rank among simultaneous events, as if the fault had been that short all along.
+    pub(super) fn shorten_faults(&mut self, time: u64) -> Vec<u64> {
+        let is_end = |_: &_, event: &mut Event<_>| matches!(event, Event::End(..));
+        let ends: Vec<_> = self.queue.extract_if((time + 1, 0).., is_end).collect();
+
+        let mut numbers = Vec::new();
+        for ((_, rank), event) in ends {
+            if let Event::End(number, _) = event {
+                numbers.push(number);
+            }
+            self.queue.insert((time, rank), event);
+        }
+        numbers
     }
 
     /// Schedules `action` `times` times, once every `period` microseconds.
@@ -166,7 +184,7 @@ impl<P: Protocol> Cluster<P> {
     fn crash(&mut self, member: usize, kept: u64) {
         let machine = &mut self.machines[member];
         machine.held_down += 1;
-        machine.deferred.clear();
+        let deferred = std::mem::take(&mut machine.deferred);
         if let Some(process) = machine.process.take() {
             let kept = usize::try_from(kept).unwrap_or(usize::MAX);
             machine.disk.extend(process.pending.into_iter().take(kept));
@@ -178,6 +196,11 @@ impl<P: Protocol> Cluster<P> {
 
         let node = member as u64 + 1;
         self.trace.record(self.now, || TraceEvent::Down { node, why: "crashed".into() });
+        for event in deferred {
+            if let Event::Deliver(envelope) = event {
+                self.trace_loss(&envelope, "the receiver is down");
+            }
+        }
         self.close_broken_connections();
     }
 

@@ -1,9 +1,9 @@
-//! Runs an experiment's schedule lines, each exactly as written or not at all.
+//! Runs the lines of an experiment or a written schedule, each exactly as written or not at all.
 
 use super::{Cluster, Event};
 use crate::Violation;
 use crate::common::schedule::deviation;
-use crate::common::units::PERMILLE;
+use crate::common::units::{MILLISECOND, PERMILLE};
 use crate::core_sim::faults::affected_links;
 use crate::core_sim::network::index_of_member;
 use crate::core_sim::schedule::{Action, Class, Step};
@@ -13,10 +13,17 @@ use crate::trace::TraceEvent;
 impl<P: Protocol> Cluster<P> {
     /// Begins a step without roles or repetitions. Returns the reason if it can't happen.
     pub(crate) fn begin_written(&mut self, step: &Step) -> Result<Option<&'static str>, Violation> {
-        if let Some(reason) = self.find_obstacle(&step.action) {
-            return Ok(Some(reason));
+        match self.find_obstacle(&step.action) {
+            Some(reason) => Ok(Some(reason)),
+            None => self.begin_regardless(step),
         }
+    }
 
+    /// Like [`begin_written`](Self::begin_written), for a fault that may overlap another one.
+    pub(crate) fn begin_regardless(
+        &mut self,
+        step: &Step,
+    ) -> Result<Option<&'static str>, Violation> {
         self.actions += 1;
         self.trace.begin_step(self.now, self.actions, step);
         if let Some(duration) = step.action.duration() {
@@ -80,4 +87,23 @@ impl<P: Protocol> Cluster<P> {
         }
         Ok(())
     }
+}
+
+/// Reduces a step that repeats to its first round. Returns the delay and the step of the others.
+pub(crate) fn split_off_repetitions(step: &mut Step) -> Option<(u64, Step)> {
+    let (delay, action) = match step.action {
+        Action::Flap { a, b, period, lasting } => {
+            step.action = Action::Partition { a, b, lasting: period.min(lasting) };
+            let cycle = period.saturating_mul(2);
+            let lasting = lasting.checked_sub(cycle).filter(|rest| *rest > 0)?;
+            (cycle, Action::Flap { a, b, period, lasting })
+        }
+        Action::RestartLoop { member, times, period } => {
+            step.action = Action::Kill { member, lasting: MILLISECOND };
+            let times = Some(times - 1).filter(|rest| *rest > 0)?;
+            (period, Action::RestartLoop { member, times, period })
+        }
+        _ => return None,
+    };
+    Some((delay, Step { action, ..*step }))
 }

@@ -1,8 +1,10 @@
 //! Checks and measures what the members of any protocol show to the outside: commits and leaders.
 
+use super::payloads;
 use crate::checkers::describe;
 use crate::common::violation::Violation;
 use std::collections::BTreeMap;
+use std::num::NonZeroUsize;
 
 /// A command or a read that a member has received.
 struct Attempt {
@@ -11,18 +13,20 @@ struct Attempt {
     bytes: usize,
     /// The number of commands that a read must observe.
     acknowledged: usize,
+    /// The command's position in the log, from 1, once it is committed.
+    position: Option<NonZeroUsize>,
 }
 
 /// The history of one run. Members are identified by their index.
 pub(crate) struct Observer {
-    /// All commands and reads by their number. The first eight bytes of a command hold its number.
+    /// All commands and reads by their number.
     attempts: Vec<Attempt>,
     /// The numbers of the attempts that the receiving process has committed or served.
     pub(crate) responses: Vec<usize>,
-    /// The length of the log up to the last command that has had a response.
+    /// The length of the log that a client has seen, in the response to a command or a read.
     acknowledged: usize,
     /// The numbers of the committed commands, each with the member that committed it first.
-    log: Vec<(u64, usize)>,
+    log: Vec<(usize, usize)>,
     /// The number of commands that each member's current process has committed.
     positions: Vec<usize>,
     /// The number of attempts before each member's current process started.
@@ -33,6 +37,8 @@ pub(crate) struct Observer {
     pub(crate) elections: BTreeMap<u64, (usize, u64)>,
     /// The beginning and the end of each period without a leader in the newest term.
     pub(crate) leaderless: Vec<(u64, u64)>,
+    /// The number of snapshots that members have restored.
+    pub(super) restores: u64,
     /// The bytes that were sent to each member.
     pub(crate) bytes_to: Vec<u64>,
 }
@@ -49,6 +55,7 @@ impl Observer {
             claims: vec![None; members],
             elections: BTreeMap::new(),
             leaderless: vec![(0, u64::MAX)],
+            restores: 0,
             bytes_to: vec![0; members],
         }
     }
@@ -60,6 +67,24 @@ impl Observer {
     /// Returns the id of a member that has committed at most `commits` commands.
     pub(super) fn member_without_more_than(&self, commits: u64) -> Option<usize> {
         self.positions.iter().position(|count| *count as u64 <= commits).map(|member| member + 1)
+    }
+
+    /// Returns the number of commands in a member's state.
+    pub(super) fn position(&self, member: usize) -> usize {
+        self.positions[member]
+    }
+
+    /// Returns the number that the next command or read gets.
+    pub(super) const fn next_number(&self) -> usize {
+        self.attempts.len()
+    }
+
+    /// Returns the ids of the members that claim to lead, in the order of their terms.
+    pub(super) fn claimants(&self) -> Vec<u64> {
+        let mut claims: Vec<_> =
+            self.claims.iter().zip(1..).filter(|(term, _)| term.is_some()).collect();
+        claims.sort_unstable();
+        claims.into_iter().map(|(_, id)| id).collect()
     }
 
     pub(super) fn is_leader(&self, member: usize) -> bool {
@@ -82,88 +107,145 @@ impl Observer {
         Violation { checker, says }
     }
 
-    /// Returns a new command for `member`: a unique number, padded with zeros to `bytes` bytes.
+    /// Returns a new command of at least `bytes` bytes for `member`.
     pub(super) fn new_command(&mut self, member: usize, bytes: u64) -> Vec<u8> {
-        let mut command = (self.attempts.len() as u64).to_le_bytes().to_vec();
-        let bytes = usize::try_from(bytes).expect("the size is limited").max(command.len());
-        command.resize(bytes, 0);
-
-        self.attempts.push(Attempt { member, bytes, acknowledged: self.acknowledged });
+        let bytes = usize::try_from(bytes).expect("the size is limited");
+        let command = payloads::command(self.attempts.len(), bytes);
+        self.add_attempt(member, command.len());
         command
     }
 
     /// Returns the number of a new read at `member`.
     pub(super) fn new_read(&mut self, member: usize) -> u64 {
-        self.attempts.push(Attempt { member, bytes: 0, acknowledged: self.acknowledged });
+        self.add_attempt(member, 0);
         self.attempts.len() as u64 - 1
     }
 
-    /// Checks that a read observes every command that was acknowledged before the read began.
-    pub(super) fn on_read(&mut self, member: usize, number: u64) -> Result<(), Violation> {
-        let number = usize::try_from(number).unwrap_or(usize::MAX);
-        // Commands and reads share one numbering, and only a read has no bytes.
-        let read = self.attempts.get(number).filter(|attempt| attempt.bytes == 0);
-        let required = read.expect("the number belongs to a read").acknowledged;
+    fn add_attempt(&mut self, member: usize, bytes: usize) {
+        let acknowledged = self.acknowledged;
+        self.attempts.push(Attempt { member, bytes, acknowledged, position: None });
+    }
 
+    pub(super) fn is_read(&self, number: usize) -> bool {
+        self.attempts.get(number).is_some_and(|attempt| attempt.bytes == 0)
+    }
+
+    /// Checks that a read observes every command that a client had seen before the read began.
+    pub(super) fn on_read(&mut self, member: usize, number: u64) -> Result<(), Violation> {
         let id = member + 1;
+        let Some(number) = usize::try_from(number).ok().filter(|number| self.is_read(*number))
+        else {
+            let says = format!("member {id} finishes read {number}, which no client has started");
+            return Err(self.violation("validity", &says));
+        };
+
+        let required = self.attempts[number].acknowledged;
         let observed = self.positions[member];
         if observed < required {
             let says = format!("member {id} reads {observed} of {required} acknowledged commands");
             return Err(self.violation("linearizability", &says));
         }
 
+        self.acknowledged = self.acknowledged.max(observed);
         self.responses.push(number);
         Ok(())
     }
 
     /// Checks and records a member's next committed command.
     pub(super) fn on_commit(&mut self, member: usize, command: &[u8]) -> Result<(), Violation> {
-        let id = member + 1;
+        let number = self.identify(member, command)?;
         let position = self.positions[member];
-
-        // A command begins with the number of its proposal.
-        let number = command.first_chunk().map_or(u64::MAX, |bytes| u64::from_le_bytes(*bytes));
-        let index = usize::try_from(number).unwrap_or(usize::MAX);
-        let proposal = self.attempts.get(index).filter(|attempt| attempt.bytes == command.len());
-        let Some(proposal) = proposal else {
-            let says =
-                format!("member {id} commits {} bytes that no client has proposed", command.len());
-            return Err(self.violation("validity", &says));
-        };
-
-        // Only the process that has received the command responds to its client.
-        if proposal.member == member && index >= self.attempts_at_start[member] {
-            self.responses.push(index);
-            self.acknowledged = self.acknowledged.max(position + 1);
-        }
+        self.check_position(member, number, position)?;
 
         // The first member to reach a position sets the command that all others must commit there.
         self.positions[member] += 1;
-        match self.log.get(position) {
-            None => self.log.push((number, member)),
-            Some((expected, _)) if *expected == number => {}
-            Some((expected, first)) => {
-                let says = format!(
-                    "member {id} commits command {number} at position {}, where member {} has \
-                     committed command {expected}",
-                    position + 1,
-                    first + 1
-                );
-                return Err(self.violation("agreement", &says));
-            }
+        if position == self.log.len() {
+            self.log.push((number, member));
+            self.attempts[number].position = NonZeroUsize::new(position + 1);
+        }
+
+        // Only the process that has received the command responds to its client.
+        if self.attempts[number].member == member && number >= self.attempts_at_start[member] {
+            self.responses.push(number);
+            self.acknowledged = self.acknowledged.max(position + 1);
         }
         Ok(())
     }
 
-    /// Checks and records the term in which a member considers itself the leader.
+    /// Returns the number of the proposal that has exactly the bytes of `command`.
+    fn identify(&self, member: usize, command: &[u8]) -> Result<usize, Violation> {
+        let is_intact = |number: &usize| {
+            let proposal = self.attempts.get(*number).filter(|attempt| attempt.bytes > 0);
+            proposal.is_some_and(|proposal| command == payloads::command(*number, proposal.bytes))
+        };
+
+        payloads::command_number(command).filter(is_intact).ok_or_else(|| {
+            let command = payloads::describe(command);
+            let says =
+                format!("member {} commits {command}, which no client has proposed", member + 1);
+            self.violation("validity", &says)
+        })
+    }
+
+    /// Checks that the command with this number belongs at this index of the log.
+    fn check_position(&self, member: usize, number: usize, index: usize) -> Result<(), Violation> {
+        let commit =
+            || format!("member {} commits command {number} at position {}", member + 1, index + 1);
+
+        match (self.log.get(index), self.attempts[number].position) {
+            (Some((expected, first)), _) if *expected != number => {
+                let first = first + 1;
+                let says =
+                    format!("{}, where member {first} has committed command {expected}", commit());
+                Err(self.violation("agreement", &says))
+            }
+            (None, Some(earlier)) => {
+                let says = format!("{}, although it is already at position {earlier}", commit());
+                Err(self.violation("validity", &says))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Returns the snapshot of a member's state.
+    pub(super) fn snapshot_of(&self, member: usize) -> Vec<u8> {
+        payloads::snapshot(self.positions[member])
+    }
+
+    /// Checks and records that a member has replaced its state by a snapshot.
+    pub(super) fn on_restore(&mut self, member: usize, snapshot: &[u8]) -> Result<(), Violation> {
+        let id = member + 1;
+        let commands = payloads::snapshot_commands(snapshot);
+        let Some(commands) = commands.filter(|commands| *commands <= self.log.len()) else {
+            let snapshot = payloads::describe(snapshot);
+            let says = format!("member {id} restores {snapshot}, which is no member's snapshot");
+            return Err(self.violation("snapshots", &says));
+        };
+
+        let applied = self.positions[member];
+        if commands < applied {
+            let says = format!(
+                "member {id} restores a snapshot of {commands} commands, although it has \
+                 committed {applied}"
+            );
+            return Err(self.violation("snapshots", &says));
+        }
+
+        self.positions[member] = commands;
+        self.restores += 1;
+        Ok(())
+    }
+
+    /// Checks and records the term in which a member considers itself the leader. Returns whether
+    /// it has just been elected.
     pub(super) fn on_leadership(
         &mut self,
         now: u64,
         member: usize,
         term: Option<u64>,
-    ) -> Result<(), Violation> {
+    ) -> Result<bool, Violation> {
         if std::mem::replace(&mut self.claims[member], term) == term {
-            return Ok(());
+            return Ok(false);
         }
 
         if let Some(term) = term {
@@ -176,7 +258,7 @@ impl Observer {
         }
 
         self.track_leaderless(now);
-        Ok(())
+        Ok(term.is_some())
     }
 
     /// Records that a member's process has ended. Its next process commits the log again from the

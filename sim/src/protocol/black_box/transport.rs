@@ -8,7 +8,7 @@
 use super::{Cluster, Event};
 use crate::common::units::MILLISECOND;
 use crate::core_sim::network::{Loss, OVERTAKING_MICROS, RELAY_MICROS, SendOutcome};
-use crate::protocol::{Frame, Protocol};
+use crate::protocol::{Frame, Priority, Protocol};
 use crate::trace::TraceEvent;
 use holm_raft_core::PeerLink;
 use serde::Deserialize;
@@ -50,7 +50,7 @@ pub(super) struct Envelope<M> {
     pub(super) to: usize,
     pub(super) frame: Frame<M>,
     pub(super) bytes: u64,
-    pub(super) is_urgent: bool,
+    pub(super) priority: Priority,
     /// The rest of the path, beginning with the member that holds the message.
     pub(super) route: Vec<usize>,
 }
@@ -109,20 +109,15 @@ impl<M> Connection<M> {
 impl<P: Protocol> Cluster<P> {
     /// Routes and traces a message, and sends it over TCP or as a datagram.
     pub(super) fn send(&mut self, mut envelope: Envelope<P::Message>) {
-        let Envelope { line, from, to, bytes, .. } = envelope;
+        let Envelope { from, to, bytes, .. } = envelope;
         envelope.route = self.network.route(from, to).unwrap_or_default();
-
-        self.trace.record(self.now, || {
-            let (kind, term, says) = Self::trace_frame(&envelope.frame);
-            let relays = envelope.route.iter().filter(|member| ![from, to].contains(member));
-            let via = relays.map(|relay| *relay as u64 + 1).collect();
-            let from = from as u64 + 1;
-            let to = to as u64 + 1;
-            TraceEvent::Sent { id: line as u64, kind, from, to, term, via, due: self.now, says }
-        });
+        self.trace_sent(&envelope);
 
         if from == to {
             return self.schedule(self.now, Event::Deliver(envelope));
+        }
+        if envelope.priority == Priority::Entries && self.network.drops_entries(from, to) {
+            return self.trace_loss(&envelope, Loss::DroppedEntries.name());
         }
         if self.options.transport == Transport::Tcp {
             return self.enqueue(envelope);
@@ -132,11 +127,27 @@ impl<P: Protocol> Cluster<P> {
             SendOutcome::Lost(loss) => self.trace_loss(&envelope, loss.name()),
             SendOutcome::Arrives { arrives_at, duplicate_at } => {
                 if let Some(time) = duplicate_at {
-                    self.schedule(time, Event::Deliver(envelope.clone()));
+                    let copy = Envelope { line: self.trace.lines().len(), ..envelope.clone() };
+                    self.trace_sent(&copy);
+                    self.trace.set_delivery_time(copy.line, time);
+                    self.schedule(time, Event::Deliver(copy));
                 }
+                self.trace.set_delivery_time(envelope.line, arrives_at);
                 self.schedule(arrives_at, Event::Deliver(envelope));
             }
         }
+    }
+
+    fn trace_sent(&mut self, envelope: &Envelope<P::Message>) {
+        let Envelope { line, from, to, .. } = *envelope;
+        self.trace.record(self.now, || {
+            let (kind, term, says) = Self::trace_frame(&envelope.frame);
+            let relays = envelope.route.iter().filter(|member| ![from, to].contains(member));
+            let via = relays.map(|relay| *relay as u64 + 1).collect();
+            let from = from as u64 + 1;
+            let to = to as u64 + 1;
+            TraceEvent::Sent { id: line as u64, kind, from, to, term, via, due: self.now, says }
+        });
     }
 
     /// Returns a frame's kind, term and content, for traces.
@@ -165,7 +176,7 @@ impl<P: Protocol> Cluster<P> {
         };
 
         let [urgent, others] = &mut self.connections[hop.from][hop.to].queues;
-        let queue = if envelope.is_urgent { urgent } else { others };
+        let queue = if envelope.priority == Priority::Urgent { urgent } else { others };
         if queue.len() >= QUEUE_MESSAGES_MAX {
             return self.trace_loss(&envelope, Loss::FullQueue.name());
         }

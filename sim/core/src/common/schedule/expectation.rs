@@ -13,6 +13,7 @@ use super::step::{self, Naming, SourceLine, Step, TIME};
 use super::text::{File, Item, Pairs, Problem};
 use super::value::{FieldType, Notation, Unit};
 use crate::common::violation::Violation;
+use crate::trace::{Trace, TraceEvent};
 use std::fmt;
 use std::ops::RangeInclusive;
 
@@ -38,6 +39,8 @@ pub struct Expectation {
     members: Vec<u64>,
     naming: Naming,
     conditions: Vec<(Key, Wanted)>,
+    /// Whether the line says `try`, so that a failure is only a warning.
+    is_optional: bool,
     line: SourceLine,
 }
 
@@ -102,8 +105,12 @@ enum Wanted {
 
 /// The members' states in a running simulation.
 pub trait MemberStates {
-    /// Returns a part of a member's state. A member that is down has only its role.
+    /// Returns a part of a member's state. A member that is down has only its role, and another
+    /// protocol than Holm may not show a part.
     fn get(&self, member: u64, key: Key) -> Option<Actual>;
+
+    /// Returns the running leader with the highest term.
+    fn leader(&self) -> Option<u64>;
 }
 
 impl Expectation {
@@ -112,26 +119,36 @@ impl Expectation {
         self.time.saturating_add(self.within)
     }
 
-    /// Replaces roles by ids. Fails if there is no leader for them.
-    pub fn resolve_roles(&mut self, leader: Option<u64>) -> Result<(), Violation> {
-        if self.naming == Naming::ByRole {
-            let leader = leader.ok_or_else(|| self.failure(NO_LEADER))?;
-            for member in &mut self.members {
-                *member = step::member_at(*member, leader);
-            }
+    /// Replaces roles by ids, if there is a leader for them. An expectation with a deadline keeps
+    /// its roles, because it waits for whichever member leads.
+    pub fn resolve_roles(&mut self, leader: Option<u64>) {
+        if self.within == 0
+            && let Some(members) = self.ids(leader)
+        {
+            self.members = members;
             self.naming = Naming::ById;
         }
-        Ok(())
+    }
+
+    fn ids(&self, leader: Option<u64>) -> Option<Vec<u64>> {
+        let id = |member: &u64| match self.naming {
+            Naming::ById => Some(*member),
+            Naming::ByRole => Some(step::member_at(*member, leader?)),
+        };
+        self.members.iter().map(id).collect()
     }
 
     pub fn is_met(&self, states: &impl MemberStates) -> bool {
-        self.members.iter().all(|member| self.unmet_keys(*member, states).next().is_none())
+        let meets_all = |member: &u64| self.unmet_keys(*member, states).next().is_none();
+        self.ids(states.leader()).is_some_and(|members| members.iter().all(meets_all))
     }
 
-    /// Returns the failure of an expectation that is not met, with the members' actual states.
-    pub fn describe_failure(&self, states: &impl MemberStates) -> Violation {
+    /// Returns why the expectation is not met, with the members' actual states, unless it is met.
+    pub fn find_failure(&self, states: &impl MemberStates) -> Option<String> {
+        let Some(members) = self.ids(states.leader()) else { return Some(NO_LEADER.to_owned()) };
+
         let mut findings = Vec::new();
-        for &member in &self.members {
+        for member in members {
             let unmet: Vec<Key> = self.unmet_keys(member, states).collect();
             if unmet.is_empty() {
                 continue;
@@ -139,7 +156,8 @@ impl Expectation {
 
             // The other keys help to find the cause, except for a log that may be long.
             let all = KEYS.into_iter().map(|(_, key)| key);
-            let others = all.filter(|key| *key != Key::Log && !unmet.contains(key));
+            let known = all.filter(|key| states.get(member, *key).is_some());
+            let others = known.filter(|key| *key != Key::Log && !unmet.contains(key));
             let unmet = describe_state(member, unmet.iter().copied(), states);
             findings.push(match states.get(member, Key::Role) {
                 Some(Actual::Role(DOWN)) => format!("member {member} is down"),
@@ -149,20 +167,43 @@ impl Expectation {
                 }
             });
         }
-        self.failure(findings.join("; "))
+        (!findings.is_empty()).then(|| findings.join("; "))
+    }
+
+    /// Traces the result of the last check. Fails unless it has passed, or the line has `try`.
+    pub fn conclude(
+        &self,
+        failure: Option<String>,
+        now: u64,
+        trace: &mut Trace,
+    ) -> Result<(), Violation> {
+        let Some(failure) = failure else {
+            trace.record(now, || TraceEvent::Note { says: format!("met: {self}") });
+            return Ok(());
+        };
+
+        let line = self.line.0.map(|line| format!("line {line}: ")).unwrap_or_default();
+        let says = format!("{line}`{self}` fails at {}: {failure}", TIME.unit.format(now));
+        if !self.is_optional {
+            return Err(Violation { checker: CHECKER, says });
+        }
+
+        trace.record(now, || TraceEvent::Note { says: format!("not met: {self}: {failure}") });
+        trace.add_warning(says);
+        Ok(())
     }
 
     fn unmet_keys(&self, member: u64, states: &impl MemberStates) -> impl Iterator<Item = Key> {
         let is_unmet = move |(key, wanted): &&(Key, Wanted)| {
-            !states.get(member, *key).is_some_and(|actual| wanted.accepts(&actual))
+            let Some(actual) = states.get(member, *key) else { return true };
+
+            // A member goes on following a leader that is down or deposed.
+            if (*key, wanted) == (Key::Leader, &Wanted::AnyMember) {
+                return Some(actual) != states.leader().map(Actual::Member);
+            }
+            !wanted.accepts(&actual)
         };
         self.conditions.iter().filter(is_unmet).map(|(key, _)| *key)
-    }
-
-    fn failure(&self, finding: impl fmt::Display) -> Violation {
-        let line = self.line.0.map(|line| format!("line {line}: ")).unwrap_or_default();
-        let time = TIME.unit.format(self.deadline());
-        Violation { checker: CHECKER, says: format!("{line}`{self}` fails at {time}: {finding}") }
     }
 
     /// Checks that each member that the expectation names exists in a cluster of this size.
@@ -191,10 +232,9 @@ impl Expectation {
 
     /// Parses the words after `at`.
     fn parse(words: &[&str]) -> Result<Self, String> {
-        let [time, keyword, words @ ..] = words else { unreachable!("it has the keyword") };
-        if !keyword.eq_ignore_ascii_case(KEYWORD) {
-            return Err("an expectation can't be skipped; remove `try`".to_owned());
-        }
+        let time = words[0];
+        let is_optional = !words[1].eq_ignore_ascii_case(KEYWORD);
+        let words = &words[2 + usize::from(is_optional)..];
 
         let state_keys = KEYS.map(|(name, _)| name);
         let keys = [&[MEMBER.key], &state_keys[..], &[WITHIN.key]].concat();
@@ -218,6 +258,7 @@ impl Expectation {
             members: step::parse_members(MEMBER.key, pairs.required(&MEMBER)?, &mut naming)?,
             naming: naming.unwrap_or(Naming::ById),
             conditions,
+            is_optional,
             line: SourceLine(None),
         })
     }
@@ -227,7 +268,8 @@ impl Expectation {
 impl fmt::Display for Expectation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let members = step::format_members(self.members.iter().copied(), self.naming);
-        write!(f, "{KEYWORD} {}={members}", MEMBER.key)?;
+        let prefix = if self.is_optional { "try " } else { "" };
+        write!(f, "{prefix}{KEYWORD} {}={members}", MEMBER.key)?;
         for (key, wanted) in &self.conditions {
             write!(f, " {}={wanted}", key.name())?;
         }
@@ -281,8 +323,11 @@ fn describe_state(
     keys: impl Iterator<Item = Key>,
     states: &impl MemberStates,
 ) -> String {
-    let pair = |key: Key| Some(format!("{}={}", key.name(), states.get(member, key)?));
-    keys.filter_map(pair).collect::<Vec<_>>().join(" ")
+    let pair = |key: Key| match states.get(member, key) {
+        Some(actual) => format!("{}={actual}", key.name()),
+        None => format!("{}=unknown", key.name()),
+    };
+    keys.map(pair).collect::<Vec<_>>().join(" ")
 }
 
 impl Key {

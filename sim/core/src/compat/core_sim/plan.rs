@@ -42,7 +42,7 @@ settings! {
     /// The heartbeat interval, in ticks.
     heartbeat_ticks = 3 in 1..=100;
     /// 1 if pre-vote is enabled.
-    pre_vote = 1 in 0..=1;
+    pre_vote = 1 in 0..=2;
     /// The maximum number of entries in one `Append` message.
     append_entries_max = 64 in 1..=1_024;
     /// The maximum number of unacknowledged `Append` messages per follower.

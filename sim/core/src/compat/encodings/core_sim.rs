@@ -5,12 +5,16 @@ use crate::common::schedule::{Mode, TextError};
 use crate::compat::core_sim::plan::{Plan, Settings};
 use crate::compat::core_sim::text::CURRENT_INTERFACE;
 use crate::compat::core_sim::text::VERSION;
-use crate::core_sim::schedule::{self, Fidelity, Interface};
+use crate::core_sim::schedule::{self, Action, Fidelity, Interface};
 
 /// The bit of the setting `seed` that marks a schedule of format version 2.
 const VERSION_2_FLAG: u64 = 1 << 63;
 /// The value of the setting `disk_low` that marks an adversarial run.
 const ADVERSARIAL_DISK_LOW: u64 = 1;
+/// The value of the setting `pre_vote` that turns off both pre-vote and check-quorum.
+const PLAIN_RAFT: u64 = 2;
+/// The length of the clock jump that stands for the action `campaign`.
+const CAMPAIGN_MILLIS: u64 = u64::MAX;
 
 impl Settings {
     /// Returns the seed for the random values of the run.
@@ -38,6 +42,11 @@ impl Settings {
             ..super::decode_settings(self)
         };
 
+        if self.pre_vote == PLAIN_RAFT {
+            settings.pre_vote = false;
+            settings.check_quorum = false;
+        }
+
         // Schedules of version 2 replay with the simulator's behaviour at that version. All other
         // values of this type test the protocol that members run today.
         if self.version() == 2 {
@@ -51,7 +60,7 @@ impl Settings {
 impl Plan {
     #[doc(hidden)]
     pub fn decode(&self) -> schedule::Plan {
-        let mut plan = self.decode_timed();
+        let mut plan = self.decode_literally();
         for (_, step) in &mut plan.steps {
             *step = super::decode_persistence(step.action.clone());
             step.normalize();
@@ -59,13 +68,25 @@ impl Plan {
         plan
     }
 
-    /// Converts the plan for `holm_sim::protocol`, which has no persistent faults and
-    /// takes every duration literally.
+    /// Converts the plan for `holm_sim::protocol`, which has no persistent faults, and in which
+    /// check-quorum follows pre-vote.
     #[doc(hidden)]
     pub fn decode_timed(&self) -> schedule::Plan {
+        let mut plan = self.decode_literally();
+        plan.settings.check_quorum = plan.settings.pre_vote;
+        plan
+    }
+
+    /// Converts the plan, and takes every duration literally.
+    fn decode_literally(&self) -> schedule::Plan {
         let mut steps = Vec::new();
         for (time, action) in &self.happenings {
-            let action: schedule::Action = super::decode_action(action);
+            let action = match super::decode_action(action) {
+                Action::ClockJump { member, millis: CAMPAIGN_MILLIS } => {
+                    Action::Campaign { member }
+                }
+                action => action,
+            };
             steps.push((*time, action.into()));
         }
 
@@ -85,9 +106,18 @@ impl Plan {
         if plan.settings.is_simplified() {
             settings.record_version(2);
         }
+        if !plan.settings.pre_vote && !plan.settings.check_quorum {
+            settings.pre_vote = PLAIN_RAFT;
+        }
 
         let actions = plan.steps.iter().filter_map(|(time, step)| {
-            Some((*time, super::encode_action(&super::encode_persistence(step)?)?))
+            let action = match super::encode_persistence(step)? {
+                Action::Campaign { member } => {
+                    Action::ClockJump { member, millis: CAMPAIGN_MILLIS }
+                }
+                action => action,
+            };
+            Some((*time, super::encode_action(&action)?))
         });
         Self {
             settings,

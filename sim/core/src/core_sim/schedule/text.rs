@@ -66,13 +66,31 @@ impl Plan {
             exact: true,
             voters: self.settings.members,
             check_quorum: self.settings.pre_vote,
+            recovery_timeout: usual.recovery_timeout.max(self.time_for_elections()),
             faults_end: end.unwrap_or(usual.faults_end),
             ..usual
         }
     }
 
+    /// Returns the time for a few elections with the longest timeout, in microseconds.
+    fn time_for_elections(&self) -> u64 {
+        const ELECTIONS: u64 = 5;
+
+        let Settings { tick, election_ticks, election_ticks_max, .. } = self.settings;
+        ELECTIONS * tick * election_ticks_max.unwrap_or(2 * election_ticks)
+    }
+
     /// Parses and validates a schedule file of any version.
     pub fn parse(text: &str) -> Result<Self, TextError> {
+        let plan = Self::parse_for_any_protocol(text)?;
+        if let Err(problem) = plan.validate_for_holm() {
+            return Err(FORMAT.read(text)?.locate(problem));
+        }
+        Ok(plan)
+    }
+
+    /// Like [`parse`](Self::parse), but also accepts the settings that Holm's core refuses.
+    pub fn parse_for_any_protocol(text: &str) -> Result<Self, TextError> {
         let file = FORMAT.read(text)?;
         if file.version < FORMAT.worded_version {
             return Self::from_old_file(&file, text);
@@ -86,11 +104,11 @@ impl Plan {
 
         if file.version == FORMAT.version {
             let defaults = plan.default_settings();
-            let keys = ["exact", "voters", "check_quorum", "faults_end"];
+            let keys = ["exact", "voters", "check_quorum", "faults_end", "recovery_timeout"];
             file.apply_defaults(&mut plan.settings, &defaults, &keys);
         }
 
-        plan.validate().map_err(|problem| file.locate(problem))?;
+        plan.validate_for_any_protocol().map_err(|problem| file.locate(problem))?;
         Ok(plan)
     }
 

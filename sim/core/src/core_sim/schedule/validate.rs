@@ -10,6 +10,19 @@ use crate::common::units::{MILLISECOND, SECOND};
 
 impl Plan {
     pub fn validate(&self) -> Result<(), Problem> {
+        self.validate_for_any_protocol()?;
+        self.validate_for_holm()
+    }
+
+    pub(super) fn validate_for_holm(&self) -> Result<(), Problem> {
+        if self.settings.pre_vote && !self.settings.check_quorum {
+            let what = "Holm's pre-vote needs `check_quorum`; also write `set pre_vote off`";
+            return Err(Item::Setting("check_quorum").problem(what));
+        }
+        Ok(())
+    }
+
+    pub(super) fn validate_for_any_protocol(&self) -> Result<(), Problem> {
         let Settings { members, voters, keys, mode, .. } = self.settings;
         if voters > members {
             let what = format!("`voters` is {voters}; write at most `members`, {members}");
@@ -64,10 +77,6 @@ impl Plan {
         if settings.election_ticks_max.is_some_and(|max| max < settings.election_ticks) {
             let what = "the longest election timeout is below the shortest; write at least that";
             return Err(Item::Setting("election_ticks_max").problem(what));
-        }
-        if settings.pre_vote && !settings.check_quorum {
-            let what = "pre-vote needs `check_quorum`; also write `set pre_vote off`";
-            return Err(Item::Setting("check_quorum").problem(what));
         }
         cluster::check_timers(settings.heartbeat_ticks, settings.election_ticks)
     }

@@ -1,0 +1,197 @@
+//! Runs seeds and schedules on a [`Protocol`], and shrinks their failures.
+
+use super::Protocol;
+use super::black_box::{self, EventName};
+use crate::common::outcome::{Outcome, Tracing};
+use crate::common::schedule::TextError;
+use crate::common::schedule::shrink::{ShrinkProgress, Shrunk, shrink_with_progress};
+use crate::common::violation::Violation;
+use crate::core_sim::plan::Plan;
+use crate::core_sim::schedule;
+use std::fmt;
+use std::ops::Range;
+
+/// The number of smaller schedules that [`check`] tries.
+const SHRINK_TRIES: u64 = 2_000;
+
+/// A seed that has violated an invariant. `Display` shows the violation and the shrunk schedule.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct Failure {
+    /// The seed.
+    pub seed: u64,
+    /// The violation in the shrunk schedule.
+    pub violation: Violation,
+    /// The shrunk schedule, for [`replay`].
+    pub plan: Plan,
+}
+
+impl Failure {
+    /// Returns the shrunk schedule as the text of a file, for [`run`].
+    #[must_use]
+    pub fn schedule(&self) -> String {
+        self.plan.decode_timed().text()
+    }
+}
+
+impl fmt::Display for Failure {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "seed {}: {}\n{}", self.seed, self.violation, self.schedule())
+    }
+}
+
+impl std::error::Error for Failure {}
+
+/// What some seeds have tested without a failure. `Display` also names what they could not test.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Summary {
+    /// The number of seeds.
+    pub seeds: u64,
+    /// The number of terms that had a leader.
+    pub elections: u64,
+    /// The number of committed commands.
+    pub commits: u64,
+    /// The number of reads that members have finished.
+    pub reads: u64,
+    /// The number of snapshots that members have taken.
+    pub snapshots: u64,
+    /// The number of snapshots that members have restored, from their disks or from each other.
+    pub restores: u64,
+    /// The number of campaigns that the schedules have started.
+    pub campaigns: u64,
+}
+
+impl Summary {
+    /// Adds a run that has passed.
+    #[doc(hidden)]
+    pub fn add(&mut self, outcome: &Outcome) {
+        let count = |name| outcome.coverage.others.get(name).copied().unwrap_or(0);
+        self.seeds += 1;
+        self.elections += outcome.elections;
+        self.commits += outcome.commits;
+        self.reads += count(EventName::READS);
+        self.snapshots += count(EventName::SNAPSHOTS);
+        self.restores += outcome.installed;
+        self.campaigns += count(EventName::CAMPAIGNS);
+    }
+}
+
+impl fmt::Display for Summary {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { seeds, elections, commits, reads, snapshots, restores, campaigns } = *self;
+        write!(f, "{seeds} seeds pass, with {elections} elections, {commits} commands, ")?;
+        write!(f, "{reads} reads, {snapshots} snapshots and {restores} restores")?;
+
+        for (is_untested, part) in [
+            (reads == 0, "reads, because no member has finished one"),
+            (snapshots == 0, "snapshots, because no member has taken one"),
+            (snapshots > 0 && restores == 0, "restoring a snapshot, which no member has done"),
+            (campaigns == 0, "aimed campaigns, because no member has begun one on request"),
+        ] {
+            if is_untested {
+                write!(f, "\nnot tested: {part}")?;
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Like [`sweep`], but returns only the total number of committed commands.
+///
+/// # Errors
+/// Returns the first seed that violates an invariant, with its shrunk schedule.
+pub fn check<P: Protocol>(seeds: Range<u64>) -> Result<u64, Box<Failure>> {
+    sweep::<P>(seeds).map(|summary| summary.commits)
+}
+
+/// Runs each seed, with faults that follow what the members do, and returns what was tested.
+///
+/// # Errors
+/// Returns the first seed that violates an invariant, with its shrunk schedule.
+pub fn sweep<P: Protocol>(seeds: Range<u64>) -> Result<Summary, Box<Failure>> {
+    let mut summary = Summary::default();
+    for seed in seeds {
+        let (outcome, plan) = generate::<P>(seed);
+        let Some(violation) = outcome.violation.clone() else {
+            summary.add(&outcome);
+            continue;
+        };
+
+        let plan = Plan::encode(&plan);
+        let failure = match shrink::<P>(&plan, SHRINK_TRIES) {
+            Some(Shrunk { plan, checker, says, .. }) => {
+                Failure { seed, violation: Violation { checker, says }, plan }
+            }
+            None => {
+                let context = "a replay passes, so the protocol is not deterministic";
+                Failure { seed, violation: violation.with_context(context), plan }
+            }
+        };
+        return Err(Box::new(failure));
+    }
+    Ok(summary)
+}
+
+/// Runs the text of a schedule, such as [`Failure::schedule`] or one that is written by hand. With
+/// [`Tracing::Kept`], the outcome has a trace for the viewer.
+///
+/// # Errors
+/// Fails if the text is invalid. A violation is part of the outcome, and so is a line that can't
+/// happen as written.
+pub fn run<P: Protocol>(schedule: &str, tracing: Tracing) -> Result<Outcome, TextError> {
+    Ok(run_plan::<P>(schedule::Plan::parse_for_any_protocol(schedule)?, tracing))
+}
+
+/// Generates the core simulator's schedule for a seed, reduced to the actions that apply to any
+/// protocol. Unlike those of [`check`], its faults have random times, and its networks have relays.
+#[must_use]
+pub fn plan(seed: u64) -> Plan {
+    Plan::encode(&black_box::generate(seed))
+}
+
+/// Runs a schedule, and returns the number of committed commands. Actions that need Holm's own
+/// simulator, such as membership changes, are skipped.
+///
+/// # Errors
+/// Returns the first violated invariant.
+pub fn replay<P: Protocol>(plan: &Plan) -> Result<u64, Violation> {
+    let outcome = run_plan::<P>(plan.decode_timed(), Tracing::Off);
+    outcome.violation.map_or(Ok(outcome.commits), Err)
+}
+
+/// Shrinks a failing schedule, using at most `tries_max` runs. Returns `None` if it does not fail.
+#[must_use]
+pub fn shrink<P: Protocol>(plan: &Plan, tries_max: u64) -> Option<Shrunk<Plan>> {
+    // Each candidate runs as a `Plan` would, so that the result replays exactly.
+    let normalize = |plan: &schedule::Plan| Plan::encode(plan).decode_timed();
+    let run = |candidate| run_plan::<P>(normalize(&candidate), Tracing::Off);
+
+    let Shrunk { plan, checker, says, tried } =
+        shrink_with_progress(&run, &plan.decode_timed(), tries_max, &mut |_| ())?;
+    Some(Shrunk { plan: Plan::encode(&normalize(&plan)), checker, says, tried })
+}
+
+/// Runs a seed, and also returns the schedule that repeats the run.
+pub fn generate<P: Protocol>(seed: u64) -> (Outcome, schedule::Plan) {
+    black_box::explore::<P>(seed)
+}
+
+/// Runs a parsed schedule.
+pub fn run_plan<P: Protocol>(plan: schedule::Plan, tracing: Tracing) -> Outcome {
+    black_box::run::<P>(plan, tracing)
+}
+
+/// Like [`shrink`], for a parsed schedule. Calls `report` before each run.
+pub fn shrink_plan<P: Protocol>(
+    plan: &schedule::Plan,
+    tries_max: u64,
+    report: &mut dyn FnMut(ShrinkProgress),
+) -> Option<Shrunk<schedule::Plan>> {
+    shrink_with_progress(
+        &|candidate| run_plan::<P>(candidate, Tracing::Off),
+        plan,
+        tries_max,
+        report,
+    )
+}
