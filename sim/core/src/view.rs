@@ -31,6 +31,7 @@ pub fn page(trace: &str) -> Result<String, TraceError> {
     let header: Value = serde_json::from_str(header).unwrap_or_default();
     let title = match text(&header["world"]) {
         "experiment" => format!("holm-sim, experiment, seed {}", header["seed"]),
+        "protocol" => format!("holm-sim, protocol check, seed {}", header["seed"]),
         world => format!("holm-sim, {world} simulator, seed {}", header["seed"]),
     };
 

@@ -274,6 +274,12 @@ export function membership(node, cluster) {
 }
 
 /**
+ * What the trace's numbers mean. The world `protocol` has commands instead of keys and values, and
+ * its members need not reveal their logs, or how much of them is durable.
+ */
+export const known = { keys: true, logs: true, durability: true };
+
+/**
  * Formats a trace line as text.
  * @param {Line} line
  */
@@ -300,7 +306,7 @@ export function describe(line) {
     case "lost":
       return `#${line.id} ${line.kind} ${line.from} > ${line.to} is lost: ${line.why}`;
     case "member":
-      return `${line.node} is ${line.role}, ${describeState(line)}`;
+      return `${line.node} is ${describeState(line)}`;
     case "down":
       return `${line.node} is down: ${line.why}`;
     case "log": {
@@ -319,11 +325,16 @@ export function describe(line) {
     case "said":
       return line.node ? `${line.node} logs ${line.says}` : line.says;
     case "asks":
+      if (!known.keys) {
+        const request = line.what === "read" ? "read" : `command ${line.value}`;
+        return `client ${line.client} sends to ${line.at}: ${request} (op ${line.op})`;
+      }
       return (
         `client ${line.client} sends to ${line.at}: ${line.what} k${line.key} ${line.value}` +
         ` (op ${line.op}${line.again ? `, attempt ${line.again + 1}` : ""})`
       );
     case "answered":
+      if (!known.keys) return `client ${line.client} receives a response (op ${line.op})`;
       return `client ${line.client} receives ${line.value} (op ${line.op})`;
     case "phase":
       return `the ${line.phase} phase begins`;
@@ -343,7 +354,12 @@ export const describeConfiguration = ({ voters, outgoing, learners }) =>
   (learners.length ? `; learners ${learners.join(" ")}` : "");
 
 /** @param {Line<"member">} line */
-export const describeState = (line) =>
-  `term ${line.term}${line.vote ? `, vote for ${line.vote}` : ""}` +
-  `, log (${line.start}, ${line.last}@${line.last_term}]` +
-  ` durable ${line.durable} commit ${line.commit} applied ${line.applied}`;
+export function describeState(line) {
+  if (!known.logs && !line.term) return line.role === "leader" ? "leader" : "not leader";
+  const role = `${line.role}, term ${line.term}${line.vote ? `, vote for ${line.vote}` : ""}`;
+  if (!known.logs) return role;
+
+  const log = `${role}, log (${line.start}, ${line.last}@${line.last_term}]`;
+  if (!known.durability) return `${log} commit ${line.commit}`;
+  return `${log} durable ${line.durable} commit ${line.commit} applied ${line.applied}`;
+}

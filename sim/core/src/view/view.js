@@ -2,7 +2,14 @@
 // inserted as text, never as markup.
 
 import { put, Ring } from "../../../../node/picture/src/picture.js";
-import { describe, describeConfiguration, describeState, membership, TraceIndex } from "./index.js";
+import {
+  describe,
+  describeConfiguration,
+  describeState,
+  known,
+  membership,
+  TraceIndex,
+} from "./index.js";
 import { Timeline } from "./timeline.js";
 
 /** @import { ClusterState, Line } from "./index.js" */
@@ -92,7 +99,8 @@ class Diagram {
       const role = membership(node, cluster);
       group.setAttribute("class", `member ${up ? now.role : "down"} ${role.replace(" ", "-")}`);
       title.textContent = now ? describe(now) : `${node} was never started`;
-      const caption = [up ? `term ${now.term}` : "down", role].filter(Boolean).join(", ");
+      const term = up && (known.logs || now.term) ? `term ${now.term}` : "";
+      const caption = [up ? term : "down", role].filter(Boolean).join(", ");
       hasNewCaption ||= text.textContent !== caption;
       text.textContent = caption;
     }
@@ -218,7 +226,7 @@ class Logs {
     const up = line?.e === "member";
     const role = membership(node, cluster);
     row.row.classList.toggle("down", !up);
-    const text = up ? `${line.role}, ${describeState(line)}` : (line?.why ?? "");
+    const text = up ? describeState(line) : (line?.why ?? "");
     row.label.textContent = `${node}${role ? ` (${role})` : ""} ${text}`;
     row.label.title = row.label.textContent;
 
@@ -428,8 +436,15 @@ class View {
     const { configured } = cluster;
     byId("members").textContent = configured
       ? `${describeConfiguration(configured)} (entry ${configured.index})`
-      : "no configuration applied yet";
+      : this.unconfigured();
     this.events(position);
+  }
+
+  /** Describes the members of a trace that has applied no configuration so far. */
+  unconfigured() {
+    const { world, members } = this.index.header;
+    if (world !== "protocol") return "no configuration applied yet";
+    return `voters ${members.map(({ node }) => node).join(" ")}`;
   }
 
   /** @param {number} position */
@@ -463,6 +478,14 @@ const classes = JSON.parse(byId("classes").textContent);
 for (const [current, released] of JSON.parse(byId("renamed").textContent)) {
   classes[current] = classes[released];
   for (const line of lines) if (line.what === released) line.what = current;
+}
+
+if (lines[0].world === "protocol") {
+  known.keys = false;
+  known.logs = lines.some((line) => line.e === "member" && line.last > 0);
+  known.durability = lines.some((line) => line.e === "member" && line.durable > 0);
+  byId("log-key").hidden = !known.durability;
+  byId("short-log-key").hidden = known.durability || !known.logs;
 }
 
 const view = new View(lines, classes);
