@@ -57,6 +57,19 @@ impl AnySchedule {
         Self(Plan::Couriers(courier_schedule::Plan::generate(seed)))
     }
 
+    /// Wraps a plan in the core simulator's format.
+    pub const fn from_core(plan: core_sim::schedule::Plan) -> Self {
+        Self(Plan::Core(plan))
+    }
+
+    /// Returns the plan, if it has the core simulator's format.
+    pub const fn as_core(&self) -> Option<&core_sim::schedule::Plan> {
+        match &self.0 {
+            Plan::Core(plan) => Some(plan),
+            _ => None,
+        }
+    }
+
     /// Runs the next plan of a search, and returns it with its outcome.
     pub fn search(search: &mut Search) -> (Self, Outcome) {
         let plan = search.next_plan();

@@ -1,6 +1,7 @@
 //! The command line of `holm-sim`.
 
 mod campaign;
+mod check;
 #[cfg(madsim)]
 mod couriers;
 mod experiment;
@@ -8,11 +9,15 @@ mod experiment;
 mod mutants;
 mod search;
 mod simulator;
+mod subject;
 
 use clap::{Parser, Subcommand, ValueEnum};
 use holm_sim_core::cli::{self, CommandResult, parse_jobs, parse_seed};
 use simulator::AnySimulator;
 use std::path::PathBuf;
+
+const BLACK_BOX_COMMANDS: &str = "this subcommand takes neither a program nor --black-box; use \
+    check, run, replay, shrink, view, trace or experiment";
 
 /// Deterministic simulator for Holm: the same seed always produces the same run.
 #[derive(Parser)]
@@ -26,6 +31,9 @@ pub(crate) struct Cli {
 enum Command {
     #[command(flatten)]
     Shared(cli::Command<AnySimulator>),
+    /// Test a Raft in any language, or else Holm's core, as a black box; if a seed fails, save its
+    /// shrunk schedule and its page, and exit with 1.
+    Check(check::Check),
     /// Run new seeds of all simulators, and a search, for a given time; save a shrunk schedule for
     /// each failure, and exit with 1 if there is one.
     Campaign(campaign::Campaign),
@@ -53,7 +61,8 @@ enum Command {
         #[arg(long, value_parser = cli::parse_range)]
         seeds: std::ops::Range<u64>,
     },
-    /// Measure Holm's core in the scenarios of a TOML file, and write CSV files and an HTML report.
+    /// Measure Holm's core or a program in the scenarios of a TOML file, and write CSV files and an
+    /// HTML report.
     Experiment(experiment::Options),
     /// Enable each mutation (injected bug) in turn, and print which checker catches it and after
     /// how many seeds.
@@ -117,7 +126,13 @@ impl Cli {
         }
 
         match self.command {
+            Command::Shared(
+                cli::Command::Sweep { simulator, .. }
+                | cli::Command::Schedule { simulator, .. }
+                | cli::Command::Regress { simulator, .. },
+            ) if simulator.is_black_box() => Err(BLACK_BOX_COMMANDS.to_owned()),
             Command::Shared(command) => command.run(),
+            Command::Check(check) => check.run(),
             Command::Campaign(campaign) => campaign.run(),
             Command::Search { seed, runs, jobs, out } => search::search(seed, runs, jobs, &out),
             #[cfg(madsim)]

@@ -1,19 +1,21 @@
-//! The body of the fuzz target `sim_files`: the files that the simulator reads.
+//! The body of the fuzz target `sim_files`: the files and responses that the simulator reads.
 
 use crate::check::script::Script;
 use crate::common::schedule::file::ScheduleFile;
 use crate::experiment::Experiment;
+use crate::protocol::program::fuzz::fuzz_output;
 use crate::{AnySchedule, core_sim, node_sim, view};
 
 /// Parses `data` as a schedule of each simulator, a schedule with an application's commands, an
-/// experiment and a trace. Checks that a schedule is written as a text that parses to the same
-/// schedule, and that a trace can't end the script element of its page. Returns whether any parser
-/// accepted the input.
+/// experiment, a trace and a program's output. Checks that a schedule is written as a text that
+/// parses to the same schedule, and that a trace can't end the script element of its page. Returns
+/// whether any parser accepted the input.
 ///
 /// # Panics
 /// If a check fails.
 #[must_use]
 pub fn fuzz_files(data: &[u8]) -> bool {
+    let is_response = fuzz_output(data);
     let Ok(text) = str::from_utf8(data) else { return false };
 
     let schedule = AnySchedule::parse(text).inspect(|plan| {
@@ -38,7 +40,8 @@ pub fn fuzz_files(data: &[u8]) -> bool {
         assert_eq!(page.matches("</script").count(), starts, "the trace stays text");
     });
 
-    schedule.is_ok()
+    is_response
+        || schedule.is_ok()
         || couriers.is_ok()
         || core.is_ok()
         || node.is_ok()

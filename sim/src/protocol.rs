@@ -27,11 +27,16 @@
 pub(crate) mod black_box;
 mod check;
 mod holm;
+#[cfg(feature = "cli")]
+pub(crate) mod program;
 
 pub use self::holm::Holm;
 pub use check::{Failure, Summary, check, plan, replay, run, shrink, sweep};
 #[doc(hidden)]
 pub use check::{generate, run_plan, shrink_plan};
+#[cfg(feature = "cli")]
+#[doc(hidden)]
+pub use program::Program;
 
 use crate::trace::State;
 use holm_raft_core::PeerLink;

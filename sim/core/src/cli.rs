@@ -8,8 +8,9 @@ mod sweep;
 
 use crate::trace::provenance::Provenance;
 use clap::{Args, Subcommand, ValueEnum};
+pub use progress::ShrinkDisplay;
 pub use simulator::{RunOptions, Simulator};
-pub use single::{cited_text, print, save_schedule, silence_panics};
+pub use single::{cited_text, print, save_page, save_schedule, silence_panics};
 use std::ops::Range;
 use std::path::PathBuf;
 use std::process::ExitCode;

@@ -318,6 +318,15 @@ impl Trace {
         lines.sort_by_key(|line| line.t);
     }
 
+    /// Inserts an event before the last one, at the same time. The last one may be a violation,
+    /// which nothing can follow.
+    #[doc(hidden)]
+    pub fn record_before_last(&mut self, what: TraceEvent) {
+        let Some(lines) = &mut self.lines else { return };
+        let Some(t) = lines.last().map(|line| line.t) else { return };
+        lines.insert(lines.len() - 1, Line { t, what });
+    }
+
     /// The recorded events.
     #[must_use]
     pub fn lines(&self) -> &[Line] {

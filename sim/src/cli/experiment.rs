@@ -1,9 +1,11 @@
 //! The subcommand `experiment`.
 
 use super::CommandResult;
+use super::subject::{ProgramOptions, Subject};
 use clap::Args;
-use holm_sim::experiment::{Experiment, Subject};
+use holm_sim::experiment::{self, Experiment};
 use holm_sim::protocol::Holm;
+use holm_sim::trace::Trace;
 use holm_sim_core::cli::print;
 use holm_sim_core::cli::provenance;
 use std::path::PathBuf;
@@ -24,11 +26,13 @@ pub(super) struct Options {
     scenario: Option<String>,
     /// Enable the mutation (injected bug) of the Raft core with this name.
     #[cfg(feature = "mutations")]
-    #[arg(long, value_name = "NAME")]
+    #[arg(long, value_name = "NAME", conflicts_with = "command")]
     mutation: Option<String>,
+    #[command(flatten)]
+    program: ProgramOptions,
 }
 
-/// Runs an experiment on Holm's core, prints the summary and writes the report. With a seed to
+/// Runs an experiment on its subject, prints the summary and writes the report. With a seed to
 /// view, writes the trace of that seed instead.
 pub(super) fn run(options: Options) -> CommandResult {
     let Options { file, out, view, scenario, .. } = options;
@@ -46,10 +50,10 @@ pub(super) fn run(options: Options) -> CommandResult {
     // Fail before the runs, which may take long.
     std::fs::create_dir_all(&out).map_err(unwritable)?;
 
-    let holm = Subject::of::<Holm>();
+    let subject = options.program.launch()?;
     if let Some(seed) = view {
         let index = find_scenario(&experiment, scenario.as_deref())?;
-        let trace = experiment.trace(holm, index, seed).expect("the scenario exists").json();
+        let trace = trace(&experiment, &subject, index, seed)?.json();
         let page = holm_sim::view::page(&trace).map_err(|error| error.to_string())?;
 
         let path = out.join(format!("scenario-{}-seed-{seed}.html", index + 1));
@@ -59,10 +63,39 @@ pub(super) fn run(options: Options) -> CommandResult {
         return Ok(ExitCode::SUCCESS);
     }
 
-    let report = experiment.run(&[holm]).map_err(|error| error.to_string())?;
+    let report = measure(&experiment, &subject)?;
     report.write(&out).map_err(unwritable)?;
     print(&format!("{report}\nwrote {}\n", out.join("report.html").display()))?;
     Ok(ExitCode::SUCCESS)
+}
+
+/// Returns the trace of one seed in the scenario with this index.
+fn trace(
+    experiment: &Experiment,
+    subject: &Subject,
+    index: usize,
+    seed: u64,
+) -> Result<Trace, String> {
+    let run = |subject| experiment.trace(subject, index, seed).expect("the scenario exists");
+    match subject {
+        Subject::Holm => Ok(run(experiment::Subject::of::<Holm>())),
+        Subject::Program(program) => program.trace(|| run(program.subject())),
+    }
+}
+
+fn measure(experiment: &Experiment, subject: &Subject) -> Result<experiment::Report, String> {
+    let result = match subject {
+        Subject::Holm => experiment.run(&[experiment::Subject::of::<Holm>()]),
+        Subject::Program(program) => {
+            // Tracing repeats the run, which reveals a program that is not deterministic.
+            trace(experiment, subject, 0, 0)?;
+
+            let result = experiment.run(&[program.subject()]);
+            program.check()?;
+            result
+        }
+    };
+    result.map_err(|error| error.to_string())
 }
 
 /// Returns the index of the scenario with this name or number. A sole scenario is the default.

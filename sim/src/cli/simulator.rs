@@ -1,17 +1,37 @@
 //! [`AnySimulator`]: the simulator that the options of `holm-sim` select.
 
 use super::World;
-use clap::Args;
+use super::subject::{ProgramOptions, Subject};
+use clap::{ArgGroup, Args};
 use holm_runtime::topology::Topology;
 use holm_sim::core_sim::FixedTopology;
-use holm_sim::{AnySchedule, Mode, Outcome, Tracing};
+use holm_sim::{AnySchedule, Mode, Outcome, Shrunk, TextError, Tracing};
 use holm_sim_core::cli::{RunOptions, Simulator};
+use holm_sim_core::common::schedule::expectation;
+use holm_sim_core::common::schedule::file::ScheduleFile;
+use holm_sim_core::core_sim::schedule::Plan;
 use std::path::Path;
+use std::sync::OnceLock;
 
 pub(super) const NEEDS_MADSIM: &str =
     "the node simulator requires --cfg madsim; run it with `cargo sim`";
 
+/// The options that apply only to Holm's own simulators.
+const OWN_OPTIONS: &[&str] = &[
+    "world",
+    "beyond_drift",
+    "beyond_disks",
+    "witness",
+    "topology",
+    "guarantees_only",
+    #[cfg(feature = "mutations")]
+    "mutation",
+];
+
 #[derive(Args)]
+#[command(group(
+    ArgGroup::new("subject").args(["black_box", "command"]).conflicts_with_all(OWN_OPTIONS)
+))]
 pub(super) struct AnySimulator {
     /// The simulator: `core` (Raft core and log, fast), `node` (the whole node) or `couriers` (two
     /// clusters that exchange files). The last two require `cargo sim`.
@@ -25,6 +45,65 @@ pub(super) struct AnySimulator {
     /// Use the islands, members and links of this topology file (core simulator only).
     #[arg(long, value_name = "FILE", value_parser = read_topology, conflicts_with = "witness")]
     topology: Option<FixedTopology>,
+    /// Run Holm's core as `check` does. With this or a program, a seed is that seed of `check`.
+    #[arg(long)]
+    black_box: bool,
+    #[command(flatten)]
+    program: ProgramOptions,
+    /// The black box, once it is needed.
+    #[arg(skip)]
+    subject: OnceLock<Result<Subject, String>>,
+    /// The error of `generate`, which the run that follows reports.
+    #[arg(skip)]
+    generation_error: OnceLock<String>,
+}
+
+impl AnySimulator {
+    pub(super) const fn is_black_box(&self) -> bool {
+        self.black_box || self.program.is_given()
+    }
+
+    fn subject(&self) -> Result<&Subject, String> {
+        if let Some(error) = self.generation_error.get() {
+            return Err(error.clone());
+        }
+        self.subject.get_or_init(|| self.program.launch()).as_ref().map_err(String::clone)
+    }
+
+    /// Returns the plan of a seed of `check`. After an error, any plan will do, because none runs.
+    fn generate_for_black_box(&self, seed: u64) -> AnySchedule {
+        match self.subject().and_then(|subject| subject.generate(seed)) {
+            Ok((_, plan)) => AnySchedule::from_core(plan),
+            Err(error) => {
+                self.generation_error.get_or_init(|| error);
+                AnySchedule::core(seed, Mode::Within)
+            }
+        }
+    }
+
+    fn shrink_on_black_box(
+        &self,
+        schedule: &AnySchedule,
+        tries_max: u64,
+    ) -> Result<Shrunk<AnySchedule>, String> {
+        if let Some(violation) = self.run(schedule, Tracing::Off)?.violation
+            && violation.checker == expectation::CHECKER
+        {
+            return Err(format!(
+                "only a violation can be shrunk, but an expectation ends the run first; correct or \
+                 remove it: {}",
+                violation.says
+            ));
+        }
+
+        let Shrunk { plan, checker, says, tried } =
+            self.subject()?.shrink(core_plan(schedule), tries_max)?;
+        Ok(Shrunk { plan: AnySchedule::from_core(plan), checker, says, tried })
+    }
+}
+
+fn core_plan(schedule: &AnySchedule) -> &Plan {
+    schedule.as_core().expect("a black box generates and parses only such plans")
 }
 
 impl Simulator for AnySimulator {
@@ -70,6 +149,10 @@ impl Simulator for AnySimulator {
     }
 
     fn generate(&self, seed: u64) -> AnySchedule {
+        if self.is_black_box() {
+            return self.generate_for_black_box(seed);
+        }
+
         let mode = self.mode();
         match self.world {
             World::Core if let Some(topology) = &self.topology => {
@@ -83,7 +166,26 @@ impl Simulator for AnySimulator {
         }
     }
 
+    fn parse(&self, text: &str) -> Result<AnySchedule, TextError> {
+        if self.is_black_box() {
+            return Plan::parse_for_any_protocol(text).map(AnySchedule::from_core);
+        }
+        AnySchedule::parse(text)
+    }
+
+    fn shrink(
+        &self,
+        schedule: &AnySchedule,
+        tries_max: u64,
+    ) -> Option<Result<Shrunk<AnySchedule>, String>> {
+        self.is_black_box().then(|| self.shrink_on_black_box(schedule, tries_max))
+    }
+
     fn run(&self, schedule: &AnySchedule, tracing: Tracing) -> Result<Outcome, String> {
+        if self.is_black_box() {
+            return self.subject()?.run(core_plan(schedule), tracing);
+        }
+
         self.options.select_checkers();
 
         #[cfg(feature = "mutations")]
@@ -92,6 +194,15 @@ impl Simulator for AnySimulator {
         }
 
         schedule.run(tracing).ok_or_else(|| NEEDS_MADSIM.to_owned())
+    }
+
+    fn validate_for_trace(&self) -> Result<(), String> {
+        if self.is_black_box() {
+            return Err("the file is not a schedule, so nothing runs; pass a schedule, or view a \
+                trace without a program and --black-box"
+                .to_owned());
+        }
+        Ok(())
     }
 
     fn is_restricted(&self) -> bool {

@@ -8,20 +8,20 @@ use std::time::{Duration, Instant};
 const LINE_INTERVAL: Duration = Duration::from_secs(5);
 
 /// One updating line on a terminal, and otherwise occasional lines.
-pub(super) struct ShrinkDisplay {
+pub struct ShrinkDisplay {
     bar: ProgressBar,
     tries_max: u64,
     last_line: Option<Instant>,
 }
 
 impl ShrinkDisplay {
-    pub(super) fn new(tries_max: u64) -> Self {
+    pub fn new(tries_max: u64) -> Self {
         let style = ProgressStyle::with_template("{wide_msg}").expect("the template is valid");
         Self { bar: ProgressBar::no_length().with_style(style), tries_max, last_line: None }
     }
 
     /// Updates the line on a terminal. Elsewhere the bar is hidden, so prints occasional lines.
-    pub(super) fn update(&mut self, progress: ShrinkProgress) {
+    pub fn update(&mut self, progress: ShrinkProgress) {
         let ShrinkProgress { tried, actions, .. } = progress;
         let tries_max = self.tries_max;
         let line = format!(

@@ -29,7 +29,7 @@ impl ScheduleSource {
 
 pub(super) fn read<S: Simulator>(path: &Path, simulator: &S) -> Result<S::Plan, String> {
     simulator.validate_for_file()?;
-    parse(&read_text(path)?, path)
+    parse(&read_text(path)?, path, simulator)
 }
 
 pub(super) fn read_text(path: &Path) -> Result<String, String> {
@@ -38,8 +38,12 @@ pub(super) fn read_text(path: &Path) -> Result<String, String> {
 }
 
 /// Parses the text of the file `path`.
-pub(super) fn parse<P: ScheduleFile>(text: &str, path: &Path) -> Result<P, String> {
-    P::parse(text).map_err(|error| format!("{}, {error}", path.display()))
+pub(super) fn parse<S: Simulator>(
+    text: &str,
+    path: &Path,
+    simulator: &S,
+) -> Result<S::Plan, String> {
+    simulator.parse(text).map_err(|error| format!("{}, {error}", path.display()))
 }
 
 /// Shrinks the schedule to a minimal reproduction, and shows the progress on standard error.

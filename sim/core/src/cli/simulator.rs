@@ -6,7 +6,7 @@ use crate::common::schedule::file::ScheduleFile;
 use crate::core_sim::run_plan;
 use crate::core_sim::schedule::Plan;
 use crate::trace::provenance::Provenance;
-use crate::{Coverage, Mode, Outcome, Tracing};
+use crate::{Coverage, Mode, Outcome, Shrunk, TextError, Tracing};
 use clap::Args;
 
 /// A simulator, as the options of the command line have configured it.
@@ -27,7 +27,26 @@ pub trait Simulator: Args + Sync {
         Ok(())
     }
 
+    /// Rejects options that contradict viewing a finished trace.
+    fn validate_for_trace(&self) -> Result<(), String> {
+        Ok(())
+    }
+
     fn generate(&self, seed: u64) -> Self::Plan;
+
+    /// Parses the text of a schedule file.
+    fn parse(&self, text: &str) -> Result<Self::Plan, TextError> {
+        Self::Plan::parse(text)
+    }
+
+    /// Shrinks a failing plan, if this simulator has a shrinker of its own.
+    fn shrink(
+        &self,
+        _plan: &Self::Plan,
+        _tries_max: u64,
+    ) -> Option<Result<Shrunk<Self::Plan>, String>> {
+        None
+    }
 
     /// Runs a plan. Fails if this build lacks its simulator, or the selected mutation.
     fn run(&self, plan: &Self::Plan, tracing: Tracing) -> Result<Outcome, String>;

@@ -92,7 +92,10 @@ pub(super) fn shrink(
 ) -> CommandResult {
     silence_panics();
     let original = schedule::load(source, simulator)?;
-    let shrunk = schedule::shrink(&original, tries, simulator)?;
+    let shrunk = match simulator.shrink(&original, tries) {
+        Some(result) => result?,
+        None => schedule::shrink(&original, tries, simulator)?,
+    };
 
     eprintln!("{} schedules tried", shrunk.tried);
     eprintln!("before: {}", original.summary());
@@ -173,11 +176,16 @@ pub(super) fn view(
         format!("{}, {error}", file.display())
     })?;
 
-    let out = out.unwrap_or_else(|| name.with_extension("html"));
-    std::fs::write(&out, page)
+    save_page(&page, &out.unwrap_or_else(|| name.with_extension("html")))?;
+    result
+}
+
+/// Writes a page of the viewer, and prints its path.
+pub fn save_page(page: &str, out: &Path) -> Result<(), String> {
+    std::fs::write(out, page)
         .map_err(|error| format!("writing {} failed: {error}; name a file", out.display()))?;
     println!("{}: open it in a browser", out.display());
-    result
+    Ok(())
 }
 
 /// Returns the JSON trace of a seed, a schedule or a trace file, and the command's result.
@@ -190,9 +198,10 @@ fn load_trace<S: Simulator>(
         Some(path) => {
             let text = schedule::read_text(path)?;
             if !format_name(&text).ends_with("-schedule") && source.seed.is_none() {
+                simulator.validate_for_trace()?;
                 return Ok((text, Ok(ExitCode::SUCCESS)));
             }
-            source.reseed(schedule::parse(&text, path)?)
+            source.reseed(schedule::parse(&text, path, simulator)?)
         }
     };
 

@@ -1,0 +1,94 @@
+//! The subcommand `check`.
+
+use super::CommandResult;
+use super::subject::{ProgramOptions, Subject, quote};
+use clap::Args;
+use holm_sim::protocol::Summary;
+use holm_sim::trace::{Trace, TraceEvent};
+use holm_sim::{Tracing, Violation, view};
+use holm_sim_core::cli::{parse_range, print, provenance, save_page, save_schedule};
+use holm_sim_core::core_sim::schedule::Plan;
+use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
+use std::ops::Range;
+use std::path::PathBuf;
+use std::process::ExitCode;
+
+#[derive(Args)]
+pub(super) struct Check {
+    /// The seeds, as FIRST..END (END is exclusive).
+    #[arg(long, value_parser = parse_range, default_value = "0..1000")]
+    seeds: Range<u64>,
+    /// Directory for the schedule and the page of a failure.
+    #[arg(long, value_name = "DIRECTORY", default_value = "failures")]
+    out: PathBuf,
+    /// Maximum number of smaller schedules to try.
+    #[arg(long, default_value_t = 2_000)]
+    tries: u64,
+    #[command(flatten)]
+    program: ProgramOptions,
+}
+
+impl Check {
+    /// Runs the seeds up to the first failure.
+    pub(super) fn run(self) -> CommandResult {
+        let subject = self.program.launch()?;
+
+        let style = ProgressStyle::with_template("{bar:40} {pos}/{len} seeds, {eta}");
+        let bar = ProgressBar::new(self.seeds.end - self.seeds.start)
+            .with_style(style.expect("the template is valid"))
+            .with_finish(ProgressFinish::AndClear);
+
+        let mut summary = Summary::default();
+        for seed in self.seeds.clone() {
+            let (outcome, plan) = subject.generate(seed)?;
+            if let Some(violation) = outcome.violation {
+                bar.finish_and_clear();
+                eprintln!("seed {seed} fails the check of {}", violation.checker);
+                self.report_failure(&subject, seed, &plan)?;
+                return Ok(ExitCode::FAILURE);
+            }
+
+            summary.add(&outcome);
+            bar.inc(1);
+        }
+
+        bar.finish_and_clear();
+        print(&format!("{summary}\n"))?;
+        Ok(ExitCode::SUCCESS)
+    }
+
+    /// Shrinks a failing plan, prints it, and saves it with its page.
+    fn report_failure(&self, subject: &Subject, seed: u64, plan: &Plan) -> Result<(), String> {
+        let shrunk = subject.shrink(plan, self.tries)?;
+        let mut trace = subject.run(&shrunk.plan, Tracing::Kept)?.trace;
+        trace.provenance = provenance();
+
+        let label = Violation::label(shrunk.checker);
+        print(&format!("seed {seed}: {label}: {}: {}\n", shrunk.checker, shrunk.says))?;
+        print(&format!("{}\n{}\n", last_log_lines(&trace), shrunk.plan.text()))?;
+
+        let path = self.out.join(format!("{}-{seed}.schedule", shrunk.checker.replace(' ', "-")));
+        save_schedule(&shrunk, &trace.provenance, &path)?;
+        let page = view::page(&trace.json()).map_err(|error| error.to_string())?;
+        save_page(&page, &path.with_extension("html"))?;
+
+        let binary = std::env::args_os().next().unwrap_or_else(|| "holm-sim".into());
+        let binary = quote(&binary.to_string_lossy());
+        let file = quote(&path.to_string_lossy());
+        let arguments = self.program.replay_arguments();
+        print(&format!(
+            "\nto repeat it, as text or as a page:\n  {binary} replay {file} {arguments}\n  \
+             {binary} view {file} {arguments}\n"
+        ))
+    }
+}
+
+/// Returns the log lines that directly precede a trace's violation, such as a stack trace.
+fn last_log_lines(trace: &Trace) -> String {
+    let mut lines = Vec::new();
+    for line in trace.lines().iter().rev().skip(1) {
+        let TraceEvent::Said { node, says } = &line.what else { break };
+        lines.push(format!("  member {node}: {says}\n"));
+    }
+    lines.into_iter().rev().collect()
+}

@@ -1,0 +1,159 @@
+//! Runs a program in any language as a [`Protocol`](super::Protocol), over JSON lines on its
+//! standard streams. The manual's page "Protocol format" describes them.
+
+mod format;
+#[cfg(any(test, feature = "fuzzing"))]
+pub(crate) mod fuzz;
+mod member;
+mod output;
+mod pool;
+mod process;
+mod system;
+mod transcript;
+
+use super::{generate, run_plan, shrink_plan};
+use crate::core_sim::schedule::Plan;
+use crate::experiment::Subject;
+use crate::trace::{Trace, TraceEvent};
+use crate::{Outcome, ShrinkProgress, Shrunk, Tracing};
+use format::Extension;
+use member::Member;
+use pool::Pool;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+/// Passing seeds are repeated when their count is a power of this, because a repetition starts many
+/// processes.
+const REPETITION_BASE: u64 = 4;
+
+/// The program under test. This type is not part of the stable API.
+///
+/// `Protocol::start` has no receiver, so there can be only one program in a process. Dropping it
+/// ends its processes.
+///
+/// An error means that the program has hung, has broken the format or is not deterministic. All
+/// later calls return the same error. A crash is no error, but a violation.
+pub struct Program {
+    pool: &'static Pool,
+    needs_ordered_links: bool,
+    generated_seeds: AtomicU64,
+}
+
+impl Program {
+    /// Starts `command`, which is a program and its arguments, and asks for its options.
+    ///
+    /// # Errors
+    /// Fails if the program does not answer its first `start`, or if it is not the first program.
+    pub fn launch(command: &[String], response_timeout: Duration) -> Result<Self, String> {
+        let pool = Pool::install(command, response_timeout)?;
+        let needs_ordered_links = member::probe(pool)?.contains(&Extension::OrderedLinks);
+        Ok(Self { pool, needs_ordered_links, generated_seeds: AtomicU64::new(0) })
+    }
+
+    /// Runs a seed, and also returns its plan. Repeats each failure, and a sample of the others.
+    ///
+    /// # Errors
+    /// See [`Program`].
+    pub fn generate(&self, seed: u64) -> Result<(Outcome, Plan), String> {
+        let generate = if self.needs_ordered_links {
+            generate::<Member<true>>
+        } else {
+            generate::<Member<false>>
+        };
+        let ((outcome, plan), transcript) = transcript::record(|| generate(seed));
+
+        let count = self.generated_seeds.fetch_add(1, Ordering::Relaxed) + 1;
+        let is_sampled = REPETITION_BASE.pow(count.ilog(REPETITION_BASE)) == count;
+        if is_sampled || outcome.violation.is_some() {
+            transcript.compare(|| generate(seed));
+        }
+
+        self.check().map_err(|error| format!("seed {seed}: {error}"))?;
+        Ok((outcome, plan))
+    }
+
+    /// Runs a plan, and repeats it.
+    ///
+    /// # Errors
+    /// See [`Program`].
+    pub fn run(&self, plan: &Plan, tracing: Tracing) -> Result<Outcome, String> {
+        let run = if self.needs_ordered_links {
+            run_plan::<Member<true>>
+        } else {
+            run_plan::<Member<false>>
+        };
+        let mut outcome = self.repeat(|| run(plan.clone(), tracing))?;
+        add_crash_output(&mut outcome.trace);
+        Ok(outcome)
+    }
+
+    /// Returns the trace that `run` produces on the [`subject`](Self::subject), and repeats it.
+    ///
+    /// # Errors
+    /// See [`Program`].
+    pub fn trace(&self, run: impl Fn() -> Trace) -> Result<Trace, String> {
+        let mut trace = self.repeat(run)?;
+        add_crash_output(&mut trace);
+        Ok(trace)
+    }
+
+    /// Shrinks a plan, and repeats the result. Returns `None` if the plan does not fail.
+    ///
+    /// # Errors
+    /// See [`Program`].
+    pub fn shrink(
+        &self,
+        plan: &Plan,
+        tries_max: u64,
+        report: &mut dyn FnMut(ShrinkProgress),
+    ) -> Result<Option<Shrunk<Plan>>, String> {
+        let shrunk = if self.needs_ordered_links {
+            shrink_plan::<Member<true>>(plan, tries_max, report)
+        } else {
+            shrink_plan::<Member<false>>(plan, tries_max, report)
+        };
+
+        self.run(shrunk.as_ref().map_or(plan, |shrunk| &shrunk.plan), Tracing::Off)?;
+        Ok(shrunk)
+    }
+
+    /// Returns the program as the subject of an experiment. Call [`check`](Self::check) afterwards.
+    #[must_use]
+    pub fn subject(&self) -> Subject {
+        if self.needs_ordered_links {
+            Subject::of::<Member<true>>()
+        } else {
+            Subject::of::<Member<false>>()
+        }
+    }
+
+    /// Checks that the runs so far are valid.
+    ///
+    /// # Errors
+    /// See [`Program`].
+    pub fn check(&self) -> Result<(), String> {
+        self.pool.error().map_or(Ok(()), |error| Err(error.to_owned()))
+    }
+
+    fn repeat<T>(&self, run: impl Fn() -> T) -> Result<T, String> {
+        let (result, transcript) = transcript::record(&run);
+        transcript.compare(run);
+        self.check()?;
+        Ok(result)
+    }
+}
+
+impl Drop for Program {
+    fn drop(&mut self) {
+        self.pool.clear();
+    }
+}
+
+/// Adds the standard error of a crash to the trace of this thread's latest run. The member could
+/// not log it, because a call that unwinds has no effects.
+fn add_crash_output(trace: &mut Trace) {
+    let Some(crash) = member::take_crash() else { return };
+    for says in crash.stderr {
+        trace.record_before_last(TraceEvent::Said { node: crash.member, says });
+    }
+}
