@@ -11,6 +11,7 @@ mod experiments;
 mod jepsen;
 mod metrics;
 mod node;
+mod programs;
 mod protocols;
 mod restarts;
 mod scenarios;
