@@ -2,6 +2,7 @@
 #![cfg(unix)]
 
 use crate::{browser, scratch};
+use std::collections::BTreeSet;
 use std::io::Read;
 use std::process::{Command, Stdio};
 
@@ -159,6 +160,29 @@ fn optional_requests_arrive_only_if_wanted() {
         assert!(!plain.contains(request));
         assert!(extended.contains(request), "{extended}");
     }
+}
+
+#[test]
+fn snapshot_reaches_the_program_and_its_restore_is_checked() {
+    let schedule = format!("{SHORT}at 50ms snapshot member=1\n");
+    std::fs::write(scratch::directory().join("snapshot.schedule"), schedule).unwrap();
+
+    let restore = r#"[{"type":"restore","snapshot":"altered"}]"#;
+    let action = format!(r#"out='{{"leading":null,"accepted":true,"effects":{restore}}}'"#);
+    run_script("replay snapshot.schedule", r#""compact","snapshot":"snapshot-0"#, &action)
+        .assert(1, &["member 1 restores `altered`, which is no member's snapshot"]);
+}
+
+#[test]
+fn kinds_beyond_the_limit_have_no_name() {
+    let send = r#"{"type":"send","to":1,"message":{"kind":"at'${now%?}'"}}"#;
+    let action = format!(r#"now=${{line##*:}}; out='{{"leading":null,"effects":[{send}]}}'"#);
+    let traced = run_script("trace short.schedule --json", "now_millis", &action);
+
+    let kinds = traced.text.split(r#""kind":""#).skip(1).map(|rest| rest.split('"').next());
+    let kinds: BTreeSet<_> = kinds.flatten().collect();
+    assert!(kinds.contains("message"));
+    assert_eq!(kinds.len(), 64 + 1);
 }
 
 #[test]
