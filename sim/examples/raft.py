@@ -9,19 +9,18 @@ to the Raft paper. To debug, print to sys.stderr, which appears in the trace.
 import json
 import random
 import sys
-from dataclasses import dataclass
 from typing import Any
 
 Json = dict[str, Any]
 
 
-@dataclass
 class Follower:
     """What a leader knows of another member."""
 
-    sent_after: int  # the index after which the next append begins
-    matched: int = 0  # the last index that is known to equal the leader's
-    round: int = 0  # the latest round of appends that it has answered
+    def __init__(self, sent_after: int) -> None:
+        self.sent_after = sent_after  # the index after which the next append begins
+        self.matched = 0  # the last index that is known to equal the leader's
+        self.round = 0  # the latest round of appends that it has answered
 
 
 class Member:

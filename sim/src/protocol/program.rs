@@ -97,7 +97,7 @@ impl Program {
         Ok(trace)
     }
 
-    /// Shrinks a plan, and repeats the result. Returns `None` if the plan does not fail.
+    /// Shrinks a plan, without repeating any run. Returns `None` if the plan does not fail.
     ///
     /// # Errors
     /// See [`Program`].
@@ -113,7 +113,7 @@ impl Program {
             shrink_plan::<Member<false>>(plan, tries_max, report)
         };
 
-        self.run(shrunk.as_ref().map_or(plan, |shrunk| &shrunk.plan), Tracing::Off)?;
+        self.check()?;
         Ok(shrunk)
     }
 

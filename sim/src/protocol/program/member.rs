@@ -25,6 +25,8 @@ pub(super) struct Member<const NEEDS_ORDERED_LINKS: bool> {
     members: u64,
     /// `None` after a failure.
     process: RefCell<Option<Process>>,
+    /// Whether the process returns to the pool. Those of repetitions would let it grow.
+    is_pooled: bool,
     extensions: Vec<Extension>,
     leading: Option<u64>,
     logged_bytes: usize,
@@ -189,12 +191,13 @@ impl<const ORDERED: bool> Protocol for Member<ORDERED> {
         }
         CRASH.set(None);
 
-        // A new process has no state that an earlier member could have left behind.
-        let process = if transcript::is_comparing() { pool.spawn() } else { pool.take() };
+        let is_pooled = !transcript::claim_new_process();
+        let process = if is_pooled { pool.take() } else { pool.spawn() };
         let mut member = Self {
             id: setup.id,
             members: setup.members,
             process: RefCell::new(Some(process.unwrap_or_else(|error| abandon(error)))),
+            is_pooled,
             extensions: Vec::new(),
             leading: None,
             logged_bytes: 0,
@@ -262,9 +265,8 @@ impl<const ORDERED: bool> Protocol for Member<ORDERED> {
 
 impl<const ORDERED: bool> Drop for Member<ORDERED> {
     fn drop(&mut self) {
-        // A repetition takes no process from the pool, so it must not add any.
         if let Some(mut process) = self.process.take()
-            && !transcript::is_comparing()
+            && self.is_pooled
         {
             process.stderr_tail.take_lines();
             Pool::get().put_back(process);

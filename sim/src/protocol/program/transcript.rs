@@ -9,6 +9,8 @@ use std::collections::VecDeque;
 
 /// A run's later responses are not compared.
 const TRANSCRIPT_BYTES_MAX: usize = 64 << 20;
+/// The number of starts in a repetition that get a new process. One costs as much as a whole run.
+const NEW_PROCESSES_MAX: u32 = 8;
 
 /// The first responses of a run, in order.
 #[derive(Default)]
@@ -19,7 +21,7 @@ pub(super) struct Transcript {
 
 enum Activity {
     Recording(Transcript),
-    Comparing(Transcript),
+    Comparing { transcript: Transcript, new_processes: u32 },
 }
 
 thread_local! {
@@ -40,14 +42,22 @@ pub(super) fn record<T>(run: impl FnOnce() -> T) -> (T, Transcript) {
 impl Transcript {
     /// Calls `run`, during which [`observe`] fails at the first response that differs.
     pub(super) fn compare<T>(self, run: impl FnOnce() -> T) {
-        ACTIVITY.set(Some(Activity::Comparing(self)));
+        ACTIVITY.set(Some(Activity::Comparing { transcript: self, new_processes: 0 }));
         run();
         ACTIVITY.set(None);
     }
 }
 
-pub(super) fn is_comparing() -> bool {
-    ACTIVITY.with_borrow(|activity| matches!(activity, Some(Activity::Comparing(_))))
+/// Counts the start of a member, and returns whether it must get a new process. That has no state
+/// which an earlier member could have left behind, so a repetition reveals such state.
+pub(super) fn claim_new_process() -> bool {
+    ACTIVITY.with_borrow_mut(|activity| match activity {
+        Some(Activity::Comparing { new_processes, .. }) if *new_processes < NEW_PROCESSES_MAX => {
+            *new_processes += 1;
+            true
+        }
+        _ => false,
+    })
 }
 
 /// Records or compares a response. An error has excerpts of both responses.
@@ -58,7 +68,7 @@ pub(super) fn observe(response: &[u8]) -> Result<(), Difference> {
             transcript.responses.push_back(response.to_vec());
             Ok(())
         }
-        Some(Activity::Comparing(transcript)) => match transcript.responses.pop_front() {
+        Some(Activity::Comparing { transcript, .. }) => match transcript.responses.pop_front() {
             Some(first) if !is_same(&first, response) => Err(Difference::new(&first, response)),
             _ => Ok(()),
         },
