@@ -1,5 +1,8 @@
 //! Compiles the Rust blocks of the guides to simulation as doctests.
 
+#[doc = include_str!("../docs/guide/any-raft.md")]
+struct AnyRaft;
+
 #[doc = include_str!("../docs/guide/experiments.md")]
 struct Experiments;
 

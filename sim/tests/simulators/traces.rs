@@ -76,7 +76,7 @@ fn held_message_is_lost_with_its_receiver() {
 }
 
 #[test]
-fn each_message_has_one_fate() {
+fn each_message_has_one_outcome() {
     let mut reasons = BTreeSet::new();
     for seed in 0..20 {
         let outcome = AnySchedule::core(seed, Mode::Within).run(Tracing::Kept).unwrap();
@@ -101,7 +101,7 @@ fn each_message_has_one_fate() {
         assert_eq!(in_flight, BTreeMap::new(), "seed {seed}");
     }
 
-    // The seeds must include the rarer fates.
+    // The seeds must include the rarer outcomes.
     assert!(reasons.contains("a later message replaced it while it was held back"));
     assert!(reasons.contains("its connection closed while it was held back"));
 }

@@ -8,7 +8,7 @@ const WIDTH: u64 = 420;
 const MARGIN: u64 = 10;
 const LINE_HEIGHT: u64 = 17;
 const CAPTION_FONT_SIZE: u64 = 14;
-/// A shorter caption takes the room of this many lines, so that most frames have the same layout.
+/// A shorter caption takes the space of this many lines, so that most frames have the same layout.
 const CAPTION_LINES_MIN: u64 = 4;
 const ROW_HEIGHT: u64 = 36;
 

@@ -19,7 +19,7 @@ fn width(text: &str, font_size: u64) -> u64 {
 }
 
 /// Returns the lines of a `text` that follows a bold `heading`, which may be empty. The first line
-/// lacks the heading, but leaves room for it.
+/// lacks the heading, but leaves space for it.
 pub(super) fn wrap(heading: &str, text: &str, font_size: u64, width_max: u64) -> Vec<String> {
     let mut lines = Vec::new();
     let mut line = String::new();

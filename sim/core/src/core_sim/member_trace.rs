@@ -1,4 +1,4 @@
-//! Records in the trace what happens within a member: its state, its snapshots, and the fate of the
+//! Records in the trace what happens within a member: its state, its snapshots, and the outcome of the
 //! messages that reach it.
 
 use super::Simulation;

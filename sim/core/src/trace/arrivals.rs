@@ -8,7 +8,7 @@ use holm_raft_core::Input;
 use holm_raft_core::probe::{Probe, Unhandled};
 use std::collections::BTreeMap;
 
-/// The messages that have arrived at one member, and whose fate the trace has yet to show.
+/// The messages that have arrived at one member, and whose outcome the trace has yet to show.
 #[derive(Default)]
 pub struct Arrivals {
     /// The message that the core screens next.

@@ -197,7 +197,7 @@ impl Expectation {
         let is_unmet = move |(key, wanted): &&(Key, Wanted)| {
             let Some(actual) = states.get(member, *key) else { return true };
 
-            // A member goes on following a leader that is down or deposed.
+            // A member continues to follow a leader that is down or deposed.
             if (*key, wanted) == (Key::Leader, &Wanted::AnyMember) {
                 return Some(actual) != states.leader().map(Actual::Member);
             }
