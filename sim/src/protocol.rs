@@ -36,7 +36,7 @@ pub use check::{Failure, Summary, check, plan, replay, run, shrink, sweep};
 pub use check::{generate, run_plan, shrink_plan};
 #[cfg(feature = "cli")]
 #[doc(hidden)]
-pub use program::Program;
+pub use program::{Member as ProgramMember, Program};
 
 use crate::trace::State;
 use holm_raft_core::PeerLink;

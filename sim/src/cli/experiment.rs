@@ -4,7 +4,7 @@ use super::CommandResult;
 use super::subject::{ProgramOptions, Subject};
 use clap::Args;
 use holm_sim::experiment::{self, Experiment};
-use holm_sim::protocol::Holm;
+use holm_sim::protocol::{Holm, ProgramMember};
 use holm_sim::trace::Trace;
 use holm_sim_core::cli::print;
 use holm_sim_core::cli::provenance;
@@ -69,6 +69,16 @@ pub(super) fn run(options: Options) -> CommandResult {
     Ok(ExitCode::SUCCESS)
 }
 
+fn protocol(subject: &Subject) -> experiment::Subject {
+    match subject {
+        Subject::Holm => experiment::Subject::of::<Holm>(),
+        Subject::Program(program) if program.needs_ordered_links() => {
+            experiment::Subject::of::<ProgramMember<true>>()
+        }
+        Subject::Program(_) => experiment::Subject::of::<ProgramMember<false>>(),
+    }
+}
+
 /// Returns the trace of one seed in the scenario with this index.
 fn trace(
     experiment: &Experiment,
@@ -76,21 +86,21 @@ fn trace(
     index: usize,
     seed: u64,
 ) -> Result<Trace, String> {
-    let run = |subject| experiment.trace(subject, index, seed).expect("the scenario exists");
+    let run = || experiment.trace(protocol(subject), index, seed).expect("the scenario exists");
     match subject {
-        Subject::Holm => Ok(run(experiment::Subject::of::<Holm>())),
-        Subject::Program(program) => program.trace(|| run(program.subject())),
+        Subject::Holm => Ok(run()),
+        Subject::Program(program) => program.trace(run),
     }
 }
 
 fn measure(experiment: &Experiment, subject: &Subject) -> Result<experiment::Report, String> {
     let result = match subject {
-        Subject::Holm => experiment.run(&[experiment::Subject::of::<Holm>()]),
+        Subject::Holm => experiment.run(&[protocol(subject)]),
         Subject::Program(program) => {
             // Tracing repeats the run, which reveals a program that is not deterministic.
             trace(experiment, subject, 0, 0)?;
 
-            let result = experiment.run(&[program.subject()]);
+            let result = experiment.run(&[protocol(subject)]);
             program.check()?;
             result
         }

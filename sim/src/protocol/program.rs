@@ -11,13 +11,13 @@ mod process;
 mod system;
 mod transcript;
 
+pub use member::Member;
+
 use super::{generate, run_plan, shrink_plan};
 use crate::core_sim::schedule::Plan;
-use crate::experiment::Subject;
 use crate::trace::{Trace, TraceEvent};
 use crate::{Outcome, ShrinkProgress, Shrunk, Tracing};
 use format::Extension;
-use member::Member;
 use pool::Pool;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -87,7 +87,7 @@ impl Program {
         Ok(outcome)
     }
 
-    /// Returns the trace that `run` produces on the [`subject`](Self::subject), and repeats it.
+    /// Returns the trace that `run` produces on [`Member`]s, and repeats it.
     ///
     /// # Errors
     /// See [`Program`].
@@ -117,14 +117,11 @@ impl Program {
         Ok(shrunk)
     }
 
-    /// Returns the program as the subject of an experiment. Call [`check`](Self::check) afterwards.
+    /// Returns the parameter of the [`Member`] that runs this program. After using that directly,
+    /// call [`check`](Self::check).
     #[must_use]
-    pub fn subject(&self) -> Subject {
-        if self.needs_ordered_links {
-            Subject::of::<Member<true>>()
-        } else {
-            Subject::of::<Member<false>>()
-        }
+    pub const fn needs_ordered_links(&self) -> bool {
+        self.needs_ordered_links
     }
 
     /// Checks that the runs so far are valid.

@@ -20,7 +20,7 @@ const ERROR_LINES_MAX: usize = 40;
 const EXITED: &[u8] = b"(the program exits)";
 
 /// A running member. Its calls can't return errors, so they unwind, which ends the run.
-pub(super) struct Member<const NEEDS_ORDERED_LINKS: bool> {
+pub struct Member<const NEEDS_ORDERED_LINKS: bool> {
     id: u64,
     members: u64,
     /// `None` after a failure.
