@@ -281,8 +281,8 @@ impl<P: Protocol> Output<P> {
         self.0.push(Effect::SaveMetadata(record));
     }
 
-    /// Holds back the remaining messages, commits and restores of this call until all earlier writes are
-    /// durable.
+    /// Holds back the remaining messages, commits and restores of this call until all earlier
+    /// writes are durable.
     pub fn wait_for_disk(&mut self) {
         self.0.push(Effect::WaitForDisk);
     }

@@ -13,6 +13,8 @@ use std::ops::Range;
 
 /// The number of smaller schedules that [`check`] tries.
 const SHRINK_TRIES: u64 = 2_000;
+/// The election timeouts by which a smaller schedule may need longer to fail.
+const RECOVERY_ELECTIONS: u64 = 5;
 
 /// A seed that has violated an invariant. `Display` shows the violation and the shrunk schedule.
 #[derive(Clone, Debug)]
@@ -168,7 +170,7 @@ pub fn shrink<P: Protocol>(plan: &Plan, tries_max: u64) -> Option<Shrunk<Plan>> 
     let run = |candidate| run_plan::<P>(normalize(&candidate), Tracing::Off);
 
     let Shrunk { plan, checker, says, tried } =
-        shrink_with_progress(&run, &plan.decode_timed(), tries_max, &mut |_| ())?;
+        shrink_under(&run, &plan.decode_timed(), tries_max, &mut |_| ())?;
     Some(Shrunk { plan: Plan::encode(&normalize(&plan)), checker, says, tried })
 }
 
@@ -188,10 +190,29 @@ pub fn shrink_plan<P: Protocol>(
     tries_max: u64,
     report: &mut dyn FnMut(ShrinkProgress),
 ) -> Option<Shrunk<schedule::Plan>> {
-    shrink_with_progress(
-        &|candidate| run_plan::<P>(candidate, Tracing::Off),
-        plan,
-        tries_max,
-        report,
-    )
+    shrink_under(&|candidate| run_plan::<P>(candidate, Tracing::Off), plan, tries_max, report)
+}
+
+/// Shrinks a schedule that fails under `run`.
+fn shrink_under(
+    run: &dyn Fn(schedule::Plan) -> Outcome,
+    plan: &schedule::Plan,
+    tries_max: u64,
+    report: &mut dyn FnMut(ShrinkProgress),
+) -> Option<Shrunk<schedule::Plan>> {
+    let outcome = run(plan.clone());
+    if outcome.violation?.checker == "liveness" {
+        return shrink_with_progress(run, plan, tries_max, report);
+    }
+
+    // Many candidates never recover, as when they lack a link. Waiting for them would take most of
+    // the time, and only liveness needs it.
+    let settings = &plan.settings;
+    let margin = RECOVERY_ELECTIONS * settings.election_ticks * settings.tick;
+    let timeout = outcome.micros.saturating_sub(settings.faults_end).saturating_add(margin);
+    let run_briefly = |mut candidate: schedule::Plan| {
+        candidate.settings.recovery_timeout = timeout.min(settings.recovery_timeout);
+        run(candidate)
+    };
+    shrink_with_progress(&run_briefly, plan, tries_max, report)
 }

@@ -1,5 +1,5 @@
-//! Records in the trace what happens within a member: its state, its snapshots, and the outcome of the
-//! messages that reach it.
+//! Records in the trace what happens within a member: its state, its snapshots, and the outcome
+//! of the messages that reach it.
 
 use super::Simulation;
 use super::member::{Compaction, SavedSnapshot};

@@ -3,7 +3,7 @@
 use super::details::DetailedLine;
 use super::provenance::Provenance;
 use super::{Line, State, TraceEvent};
-use crate::Violation;
+use crate::common::violation::Violation;
 use std::collections::BTreeMap;
 
 const MICROS_PER_SECOND: u64 = 1_000_000;
