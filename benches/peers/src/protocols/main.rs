@@ -1,26 +1,34 @@
-//! Runs Holm's core and the crates `raft` and `omnipaxos` in Holm's simulator: an experiment, by
-//! default the partial partitions, or with `--check` a number of seeds with random faults.
+//! Runs Holm's core and other crates in Holm's simulator: an experiment, by default the partial
+//! partitions, or seeds with faults, or a schedule.
 #![forbid(unsafe_code)]
 
+mod libraries;
+mod noraft;
 mod omni;
+mod raft_io;
 mod tikv;
 
+use holm_sim::Tracing;
 use holm_sim::experiment::{Experiment, Subject};
-use holm_sim::protocol::{self, Holm, Protocol};
+use holm_sim::protocol::Holm;
+use libraries::{LIBRARIES, Library};
 use omni::Omni;
-use std::collections::BTreeMap;
 use std::error::Error;
 use std::path::Path;
 use std::process::ExitCode;
 use tikv::TikvRaft;
 
 const PARTITIONS: &str = include_str!("../../../../sim/experiments/partial-partitions.toml");
-const USAGE: &str = "usage: protocols OUTPUT_DIRECTORY [EXPERIMENT.toml] | protocols --check SEEDS";
+const USAGE: &str = "\
+usage: protocols OUTPUT_DIRECTORY [EXPERIMENT.toml]
+       protocols --check SEEDS [LIBRARY...]
+       protocols --replay LIBRARY SCHEDULE";
 
 fn main() -> ExitCode {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
     let result = match &arguments.iter().map(String::as_str).collect::<Vec<_>>()[..] {
-        ["--check", seeds] => check_all(seeds),
+        ["--check", seeds, names @ ..] => check(seeds, names),
+        ["--replay", name, file] => replay(name, file),
         [out, file @ ..] if file.len() < 2 && !out.starts_with('-') => compare(out, file.first()),
         _ => Err(USAGE.into()),
     };
@@ -32,13 +40,32 @@ fn main() -> ExitCode {
     ExitCode::SUCCESS
 }
 
-/// Runs each protocol under random faults. `seeds` is the number of runs, from the command line.
-fn check_all(seeds: &str) -> Result<(), Box<dyn Error>> {
+/// Runs a number of seeds on the named libraries, or on all.
+fn check(seeds: &str, names: &[&str]) -> Result<(), Box<dyn Error>> {
     let seeds: u64 = seeds.parse().map_err(|_| USAGE)?;
-    check::<Holm>(seeds);
-    check::<TikvRaft>(seeds);
-    check::<Omni>(seeds);
+    let mut libraries =
+        names.iter().map(|name| Library::find(name)).collect::<Result<Vec<_>, _>>()?;
+    if libraries.is_empty() {
+        libraries.extend(&LIBRARIES);
+    }
+
+    for library in libraries {
+        (library.check)(seeds);
+    }
     Ok(())
+}
+
+/// Runs a schedule on a library, and prints the trace. A violation is an error.
+fn replay(name: &str, file: &str) -> Result<(), Box<dyn Error>> {
+    let library = Library::find(name)?;
+    let schedule = std::fs::read_to_string(file).map_err(|error| format!("{file}: {error}"))?;
+    let outcome = (library.run)(&schedule, Tracing::Kept)?;
+
+    print!("{}", outcome.trace.text());
+    match outcome.violation {
+        Some(violation) => Err(violation.to_string().into()),
+        None => Ok(()),
+    }
 }
 
 /// Runs an experiment with all three protocols, and writes its report and two charts to `out`.
@@ -65,27 +92,10 @@ fn compare(out: &str, file: Option<&&str>) -> Result<(), Box<dyn Error>> {
     Ok(())
 }
 
-/// Prints the number of commits, and the seeds that fail each checker.
-fn check<P: Protocol>(seeds: u64) {
-    let mut commits = 0;
-    let mut failing = BTreeMap::<_, Vec<_>>::new();
-    for seed in 0..seeds {
-        match protocol::replay::<P>(&protocol::plan(seed)) {
-            Ok(count) => commits += count,
-            Err(violation) => failing.entry(violation.checker).or_default().push((seed, violation)),
-        }
-    }
-
-    println!("{}: {commits} commits in {seeds} seeds", P::NAME);
-    for failures in failing.values() {
-        let (seed, violation) = &failures[0];
-        println!("  {} failing, such as seed {seed}: {violation}", failures.len());
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
+    use holm_sim::protocol;
 
     #[test]
     fn raft_crate_passes_and_repeats() {

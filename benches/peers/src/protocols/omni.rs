@@ -1,96 +1,56 @@
 //! The crate `omnipaxos` 0.2 as a [`Protocol`]. The crate expects each storage call to be durable
-//! on return, so all its messages and commits wait for the disk.
+//! on return, so all its messages and commits wait for the disk. It has no linearizable reads.
+
+mod journal;
 
 use holm_sim::protocol::{Output, Protocol, Setup};
-use omnipaxos::ballot_leader_election::Ballot;
+use journal::{Call, Journal};
 use omnipaxos::messages::Message;
 use omnipaxos::messages::sequence_paxos::PaxosMsg;
-use omnipaxos::storage::{Entry, NoSnapshot, StopSign, Storage, StorageOp, StorageResult};
+use omnipaxos::storage::{Entry, Snapshot};
 use omnipaxos::util::LogEntry;
 use omnipaxos::{ClusterConfig, OmniPaxos, ServerConfig};
 use omnipaxos_storage::memory_storage::MemoryStorage;
+use serde::{Deserialize, Serialize};
 use std::cell::RefCell;
 use std::rc::Rc;
 
-#[derive(Clone, Debug)]
-pub(crate) struct Command(Vec<u8>);
-
-impl Entry for Command {
-    type Snapshot = NoSnapshot;
-}
-
-/// A storage call that a restart can repeat.
-type Call = Box<dyn Fn(&mut MemoryStorage<Command>) -> StorageResult<()>>;
-
-/// A storage that also records its writes.
-struct Journal {
-    memory: MemoryStorage<Command>,
-    calls: Rc<RefCell<Vec<Call>>>,
-}
-
-/// Implements the reads and the simple writes of `Storage` by delegation.
-macro_rules! delegate {
-    (
-        reads { $($read:ident($($key:ident),*) -> $value:ty;)* }
-        writes { $($write:ident($($name:ident: $type:ty),*);)* }
-    ) => {
-        $(fn $read(&self, $($key: usize),*) -> StorageResult<$value> {
-            self.memory.$read($($key),*)
-        })*
-        $(fn $write(&mut self, $($name: $type),*) -> StorageResult<()> {
-            let call: Call = Box::new(move |memory| memory.$write($($name.clone()),*));
-            call(&mut self.memory)?;
-            self.calls.borrow_mut().push(call);
-            Ok(())
-        })*
-    };
-}
-
-impl Storage<Command> for Journal {
-    delegate! {
-        reads {
-            get_decided_idx() -> usize; get_log_len() -> usize; get_compacted_idx() -> usize;
-            get_entries(from, to) -> Vec<Command>; get_suffix(from) -> Vec<Command>;
-            get_accepted_round() -> Option<Ballot>; get_promise() -> Option<Ballot>;
-            get_stopsign() -> Option<StopSign>; get_snapshot() -> Option<NoSnapshot>;
-        }
-        writes {
-            append_entry(entry: Command); append_entries(entries: Vec<Command>);
-            append_on_prefix(from: usize, entries: Vec<Command>); set_decided_idx(index: usize);
-            set_promise(ballot: Ballot); set_accepted_round(ballot: Ballot); trim(index: usize);
-            set_compacted_idx(index: usize); set_stopsign(sign: Option<StopSign>);
-            set_snapshot(snapshot: Option<NoSnapshot>);
-        }
-    }
-
-    /// All calls of one step form one write, so these operations are atomic too.
-    fn write_atomically(&mut self, operations: Vec<StorageOp<Command>>) -> StorageResult<()> {
-        for operation in operations {
-            match operation {
-                StorageOp::AppendEntry(entry) => self.append_entry(entry),
-                StorageOp::AppendEntries(entries) => self.append_entries(entries),
-                StorageOp::AppendOnPrefix(from, entries) => self.append_on_prefix(from, entries),
-                StorageOp::SetPromise(ballot) => self.set_promise(ballot),
-                StorageOp::SetDecidedIndex(index) => self.set_decided_idx(index),
-                StorageOp::SetAcceptedRound(ballot) => self.set_accepted_round(ballot),
-                StorageOp::SetCompactedIdx(index) => self.set_compacted_idx(index),
-                StorageOp::Trim(index) => self.trim(index),
-                StorageOp::SetStopsign(sign) => self.set_stopsign(sign),
-                StorageOp::SetSnapshot(snapshot) => self.set_snapshot(snapshot),
-            }?;
-        }
-        Ok(())
-    }
-}
-
-pub(crate) struct Omni {
-    node: OmniPaxos<Command, Journal>,
-    calls: Rc<RefCell<Vec<Call>>>,
+/// A node. With `SNAPSHOTS`, the crate also uses snapshots whenever it synchronizes two logs, so
+/// experiments run without them.
+pub(crate) struct Omni<const SNAPSHOTS: bool = false> {
+    node: OmniPaxos<Command<SNAPSHOTS>, Journal<Command<SNAPSHOTS>>>,
+    calls: Rc<RefCell<Vec<Call<Command<SNAPSHOTS>>>>>,
     applied: usize,
     connected: Vec<u64>,
 }
 
-impl Omni {
+#[derive(Clone, Debug)]
+pub(crate) struct Command<const SNAPSHOTS: bool>(Vec<u8>);
+
+impl<const SNAPSHOTS: bool> Entry for Command<SNAPSHOTS> {
+    type Snapshot = History;
+}
+
+/// A snapshot that keeps all its commands. The crate builds and merges snapshots by itself, so it
+/// can't carry the simulator's. Committing these commands lets the checkers see its result.
+#[derive(Clone, Debug, Deserialize, Serialize)]
+pub(crate) struct History(Vec<Vec<u8>>);
+
+impl<const SNAPSHOTS: bool> Snapshot<Command<SNAPSHOTS>> for History {
+    fn create(entries: &[Command<SNAPSHOTS>]) -> Self {
+        Self(entries.iter().map(|command| command.0.clone()).collect())
+    }
+
+    fn merge(&mut self, delta: Self) {
+        self.0.extend(delta.0);
+    }
+
+    fn use_snapshots() -> bool {
+        SNAPSHOTS
+    }
+}
+
+impl<const SNAPSHOTS: bool> Omni<SNAPSHOTS> {
     /// Passes the node's storage writes, messages and newly decided commands to the simulator.
     fn flush(&mut self, out: &mut Output<Self>) {
         let mut messages = Vec::new();
@@ -116,19 +76,35 @@ impl Omni {
         }
 
         for entry in self.node.read_decided_suffix(self.applied).unwrap_or_default() {
-            let LogEntry::Decided(Command(command)) = entry else { panic!("{entry:?}") };
-            self.applied += 1;
-            out.commit(command);
+            let commands = match entry {
+                LogEntry::Decided(Command(command)) => vec![command],
+                LogEntry::Snapshotted(mut entry) => {
+                    let commands = &mut entry.snapshot.0;
+                    let count = commands.len();
+                    let covered = entry.trimmed_idx;
+                    assert!(count == covered, "a snapshot of {covered} entries has {count}");
+                    commands.split_off(self.applied)
+                }
+                _ => panic!("the decided log has the entry {entry:?}"),
+            };
+
+            self.applied += commands.len();
+            for command in commands {
+                out.commit(command);
+            }
         }
     }
 }
 
-impl Protocol for Omni {
-    const NAME: &'static str = "omnipaxos 0.2";
-    type Message = Message<Command>;
-    type Write = Vec<Call>;
+impl<const SNAPSHOTS: bool> Protocol for Omni<SNAPSHOTS> {
+    const NAME: &'static str =
+        if SNAPSHOTS { "omnipaxos 0.2 with snapshots" } else { "omnipaxos 0.2" };
+    /// The crate numbers its messages within what it takes for a TCP session.
+    const NEEDS_ORDERED_LINKS: bool = true;
+    type Message = Message<Command<SNAPSHOTS>>;
+    type Write = Vec<Call<Command<SNAPSHOTS>>>;
 
-    fn start(setup: &Setup, disk: &[Vec<Call>], _: &mut Output<Self>) -> Self {
+    fn start(setup: &Setup, disk: &[Self::Write], _: &mut Output<Self>) -> Self {
         // Repeating the recorded storage calls restores the state from before a restart.
         let mut memory = MemoryStorage::default();
         for call in disk.iter().flatten() {
@@ -157,7 +133,7 @@ impl Protocol for Omni {
         self.flush(out);
     }
 
-    fn receive(&mut self, _: u64, message: Message<Command>, out: &mut Output<Self>) {
+    fn receive(&mut self, _: u64, message: Self::Message, out: &mut Output<Self>) {
         self.node.handle_incoming(message);
         self.flush(out);
     }
@@ -165,6 +141,23 @@ impl Protocol for Omni {
     fn propose(&mut self, command: Vec<u8>, out: &mut Output<Self>) {
         self.node.append(Command(command)).expect("the configuration never ends");
         self.flush(out);
+    }
+
+    fn compact(&mut self, _: Vec<u8>, out: &mut Output<Self>) -> bool {
+        if !SNAPSHOTS || self.applied == self.node.get_compacted_idx() {
+            return false;
+        }
+
+        let is_local = true;
+        self.node.snapshot(Some(self.applied), is_local).expect("the entries are decided");
+        self.flush(out);
+        true
+    }
+
+    fn expire_election_timer(&mut self, out: &mut Output<Self>) -> bool {
+        self.node.try_become_leader();
+        self.flush(out);
+        true
     }
 
     /// Tells the node of each peer that was not connected before.
@@ -186,5 +179,12 @@ impl Protocol for Omni {
         // `true` means that the member is in the accept phase, so its election is complete.
         let is_leader = self.node.get_current_leader() == Some((own_id, true));
         is_leader.then(|| u64::from(ballot.n) * MEMBER_ID_BOUND + own_id)
+    }
+
+    fn trace_message(message: &Self::Message) -> (&'static str, u64, String) {
+        match message {
+            Message::SequencePaxos(paxos) => ("paxos", 0, format!("{:?}", paxos.msg)),
+            Message::BLE(election) => ("heartbeat", 0, format!("{:?}", election.msg)),
+        }
     }
 }
