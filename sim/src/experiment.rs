@@ -160,6 +160,18 @@ impl Experiment {
         self.scenarios.iter().map(|(name, _)| name.as_str())
     }
 
+    /// Checks that Holm's core has the settings of every scenario.
+    ///
+    /// # Errors
+    /// Names a setting that only other protocols have.
+    #[doc(hidden)]
+    pub fn check_for_holm(&self) -> Result<(), &'static str> {
+        if self.scenarios.iter().any(|(_, scenario)| scenario.has_pre_vote_without_check_quorum()) {
+            return Err("settings.check_quorum: pre-vote needs it; turn off both");
+        }
+        Ok(())
+    }
+
     /// Repeats one run, and returns its trace for the [viewer](crate::view). `scenario` is an index
     /// into [`scenarios`](Self::scenarios); the result is `None` if it is out of range.
     #[must_use]

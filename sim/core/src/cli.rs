@@ -9,6 +9,7 @@ mod sweep;
 use crate::trace::provenance::Provenance;
 use clap::{Args, Subcommand, ValueEnum};
 pub use progress::ShrinkDisplay;
+pub use schedule::require_shrinkable;
 pub use simulator::{RunOptions, Simulator};
 pub use single::{cited_text, print, save_page, save_schedule, silence_panics};
 use std::ops::Range;

@@ -14,7 +14,7 @@ fn correct_raft_passes_with_all_parts_tested() {
 fn mistakes_give_short_schedules_that_only_they_fail() {
     for (mistake, checker) in [
         (Mistake::VoteNotSaved, "election safety"),
-        (Mistake::AppliesTwice, "agreement"),
+        (Mistake::NoLogCheck, "agreement"),
         (Mistake::ReadWithoutQuorum, "linearizability"),
         (Mistake::OldSnapshotInstalled, "snapshots"),
     ] {

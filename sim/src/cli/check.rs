@@ -5,7 +5,7 @@ use super::subject::{ProgramOptions, Subject, quote};
 use clap::Args;
 use holm_sim::protocol::Summary;
 use holm_sim::trace::{Trace, TraceEvent};
-use holm_sim::{Tracing, Violation, view};
+use holm_sim::{Shrunk, Tracing, Violation, view};
 use holm_sim_core::cli::{parse_range, print, provenance, save_page, save_schedule};
 use holm_sim_core::core_sim::schedule::Plan;
 use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
@@ -22,7 +22,7 @@ pub(super) struct Check {
     #[arg(long, value_name = "DIRECTORY", default_value = "failures")]
     out: PathBuf,
     /// Maximum number of smaller schedules to try.
-    #[arg(long, default_value_t = 2_000)]
+    #[arg(long, default_value_t = 400)]
     tries: u64,
     #[command(flatten)]
     program: ProgramOptions,
@@ -43,8 +43,11 @@ impl Check {
             let (outcome, plan) = subject.generate(seed)?;
             if let Some(violation) = outcome.violation {
                 bar.finish_and_clear();
-                eprintln!("seed {seed} fails the check of {}", violation.checker);
-                self.report_failure(&subject, seed, &plan)?;
+                eprintln!(
+                    "seed {seed} fails the check of {}: {}",
+                    violation.checker, violation.says
+                );
+                self.report_failure(&subject, seed, &plan, violation)?;
                 return Ok(ExitCode::FAILURE);
             }
 
@@ -58,8 +61,21 @@ impl Check {
     }
 
     /// Shrinks a failing plan, prints it, and saves it with its page.
-    fn report_failure(&self, subject: &Subject, seed: u64, plan: &Plan) -> Result<(), String> {
+    fn report_failure(
+        &self,
+        subject: &Subject,
+        seed: u64,
+        plan: &Plan,
+        Violation { checker, says }: Violation,
+    ) -> Result<(), String> {
+        // Shrinking may take long, so an interruption must not lose the failure.
+        let path = self.out.join(format!("{}-{seed}.schedule", checker.replace(' ', "-")));
+        let original = Shrunk { plan: plan.clone(), checker, says, tried: 0 };
+        save_schedule(&original, &provenance(), &path)?;
+
         let shrunk = subject.shrink(plan, self.tries)?;
+        save_schedule(&shrunk, &provenance(), &path)?;
+
         let mut trace = subject.run(&shrunk.plan, Tracing::Kept)?.trace;
         trace.provenance = provenance();
 
@@ -67,8 +83,6 @@ impl Check {
         print(&format!("seed {seed}: {label}: {}: {}\n", shrunk.checker, shrunk.says))?;
         print(&format!("{}\n{}\n", last_log_lines(&trace), shrunk.plan.text()))?;
 
-        let path = self.out.join(format!("{}-{seed}.schedule", shrunk.checker.replace(' ', "-")));
-        save_schedule(&shrunk, &trace.provenance, &path)?;
         let page = view::page(&trace.json()).map_err(|error| error.to_string())?;
         save_page(&page, &path.with_extension("html"))?;
 

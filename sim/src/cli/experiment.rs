@@ -37,6 +37,10 @@ pub(super) struct Options {
 pub(super) fn run(options: Options) -> CommandResult {
     let Options { file, out, view, scenario, .. } = options;
     let experiment = Experiment::read(&file).map_err(|error| error.to_string())?;
+    if !options.program.is_given() {
+        experiment.check_for_holm().map_err(|problem| format!("{}: {problem}", file.display()))?;
+    }
+
     let experiment = experiment.with_commit(provenance().keys().commit);
     #[cfg(feature = "mutations")]
     let experiment = match &options.mutation {

@@ -6,8 +6,7 @@ use clap::{ArgGroup, Args};
 use holm_runtime::topology::Topology;
 use holm_sim::core_sim::FixedTopology;
 use holm_sim::{AnySchedule, Mode, Outcome, Shrunk, TextError, Tracing};
-use holm_sim_core::cli::{RunOptions, Simulator};
-use holm_sim_core::common::schedule::expectation;
+use holm_sim_core::cli::{RunOptions, Simulator, require_shrinkable};
 use holm_sim_core::common::schedule::file::ScheduleFile;
 use holm_sim_core::core_sim::schedule::Plan;
 use std::path::Path;
@@ -86,14 +85,8 @@ impl AnySimulator {
         schedule: &AnySchedule,
         tries_max: u64,
     ) -> Result<Shrunk<AnySchedule>, String> {
-        if let Some(violation) = self.run(schedule, Tracing::Off)?.violation
-            && violation.checker == expectation::CHECKER
-        {
-            return Err(format!(
-                "only a violation can be shrunk, but an expectation ends the run first; correct or \
-                 remove it: {}",
-                violation.says
-            ));
+        if let Some(violation) = self.run(schedule, Tracing::Off)?.violation {
+            require_shrinkable(&violation)?;
         }
 
         let Shrunk { plan, checker, says, tried } =
@@ -167,8 +160,11 @@ impl Simulator for AnySimulator {
     }
 
     fn parse(&self, text: &str) -> Result<AnySchedule, TextError> {
-        if self.is_black_box() {
+        if self.program.is_given() {
             return Plan::parse_for_any_protocol(text).map(AnySchedule::from_core);
+        }
+        if self.black_box {
+            return Plan::parse(text).map(AnySchedule::from_core);
         }
         AnySchedule::parse(text)
     }

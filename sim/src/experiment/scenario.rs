@@ -393,6 +393,10 @@ impl Scenario {
         sites.flat_map(|(name, site)| (0..site.members).map(move |_| name.as_str())).collect()
     }
 
+    pub(super) fn has_pre_vote_without_check_quorum(&self) -> bool {
+        self.settings.pre_vote && self.settings.check_quorum == Some(false)
+    }
+
     pub(super) fn options(&self) -> Options {
         let Settings { check_quorum, lease_reads, transport, .. } = self.settings;
         Options { witness: self.witness(), check_quorum, lease_reads, transport }

@@ -89,7 +89,7 @@ impl fmt::Display for Summary {
             (reads == 0, "reads, because no member has finished one"),
             (snapshots == 0, "snapshots, because no member has taken one"),
             (snapshots > 0 && restores == 0, "restoring a snapshot, which no member has done"),
-            (campaigns == 0, "aimed campaigns, because no member has begun one on request"),
+            (campaigns == 0, "campaigns at a chosen time, because no member has begun one"),
         ] {
             if is_untested {
                 write!(f, "\nnot tested: {part}")?;
@@ -200,19 +200,33 @@ fn shrink_under(
     tries_max: u64,
     report: &mut dyn FnMut(ShrinkProgress),
 ) -> Option<Shrunk<schedule::Plan>> {
-    let outcome = run(plan.clone());
-    if outcome.violation?.checker == "liveness" {
-        return shrink_with_progress(run, plan, tries_max, report);
+    let mut passed = run(plan.clone());
+    let checker = passed.violation.take()?.checker;
+
+    // Many candidates never recover. Waiting for them would take most of the time, and only
+    // liveness needs it.
+    let settings = &plan.settings;
+    let mut timeout = settings.recovery_timeout;
+    if checker != "liveness" {
+        let needed = passed.micros.saturating_sub(settings.faults_end);
+        timeout =
+            timeout.min(needed + RECOVERY_ELECTIONS * settings.election_ticks * settings.tick);
     }
 
-    // Many candidates never recover, as when they lack a link. Waiting for them would take most of
-    // the time, and only liveness needs it.
-    let settings = &plan.settings;
-    let margin = RECOVERY_ELECTIONS * settings.election_ticks * settings.tick;
-    let timeout = outcome.micros.saturating_sub(settings.faults_end).saturating_add(margin);
-    let run_briefly = |mut candidate: schedule::Plan| {
-        candidate.settings.recovery_timeout = timeout.min(settings.recovery_timeout);
+    let run_candidate = |mut candidate: schedule::Plan| {
+        // A protocol may fail in other clusters for another reason, which would hide the first.
+        if is_usual_cluster(plan) && !is_usual_cluster(&candidate) {
+            return passed.clone();
+        }
+
+        candidate.settings.recovery_timeout = timeout;
         run(candidate)
     };
-    shrink_with_progress(&run_briefly, plan, tries_max, report)
+    shrink_with_progress(&run_candidate, plan, tries_max, report)
+}
+
+/// Returns whether a plan has several members and a link between any two, as each seed has.
+fn is_usual_cluster(plan: &schedule::Plan) -> bool {
+    let members = plan.settings.members;
+    members > 1 && plan.links.len() as u64 >= members * (members - 1) / 2
 }

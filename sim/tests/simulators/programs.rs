@@ -67,6 +67,20 @@ fn check_without_program_tests_holm() {
 }
 
 #[test]
+fn experiment_refuses_settings_that_holm_lacks() {
+    let text = "sites.a.members = 3\nsettings.check_quorum = false";
+    std::fs::write(scratch::directory().join("unchecked.toml"), text).unwrap();
+    run("experiment unchecked.toml --view 0", &[]).assert(1, &["pre-vote needs it"]);
+}
+
+#[test]
+fn check_reports_invalid_description_before_any_seed() {
+    let checked = run_script("check", "describe", "out=nonsense");
+    checked.assert(1, &["invalid response", "describe"]);
+    assert!(!checked.text.contains("fails the check"), "{}", checked.text);
+}
+
+#[test]
 fn check_with_crashing_program_saves_shrunk_failure_with_stderr() {
     let crash = "echo first >&2; echo last >&2; exit 3";
     let checked = run_script("check --tries 20", "now_millis", crash);

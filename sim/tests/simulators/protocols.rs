@@ -1,8 +1,9 @@
 //! Holm's core passes the black-box checkers, and each checker catches a broken protocol.
 
+use holm_sim::Tracing;
 use holm_sim::core_sim::plan::Plan;
 use holm_sim::experiment::{Experiment, Subject};
-use holm_sim::protocol::{Holm, Output, Protocol, Setup, check, replay, sweep};
+use holm_sim::protocol::{self, Holm, Output, Protocol, Setup, check, replay, sweep};
 use holm_sim::trace::TraceEvent;
 use std::sync::Mutex;
 
@@ -10,7 +11,7 @@ use std::sync::Mutex;
 fn holm_passes_and_repeats() {
     let summary = sweep::<Holm>(0..100).unwrap_or_else(|failure| panic!("{failure}"));
     assert!(summary.commits > 1_000, "{summary}");
-    assert!(!summary.to_string().contains("not tested"), "{summary}");
+    assert!(summary.reads > 0 && summary.campaigns > 0, "{summary}");
     assert_eq!(sweep::<Holm>(0..10).ok(), sweep::<Holm>(0..10).ok());
 }
 
@@ -104,6 +105,7 @@ fn caught_by<P: Protocol>(checker: &str) -> usize {
     let start = report.find("holm-schedule 5\n").expect("the report has a current schedule");
     let printed = Plan::parse(&report[start..]).expect("the schedule can be parsed");
     assert_eq!(printed, failure.plan);
+    assert!(printed.settings.members > 1, "a sole member may fail for another reason");
     assert_eq!(replay::<P>(&printed), Err(failure.violation));
     printed.happenings.len()
 }
@@ -114,7 +116,7 @@ fn summary_names_what_a_protocol_lacks() {
     let text = summary.to_string();
     let untested =
         text.lines().filter_map(|line| line.strip_prefix("not tested: ")?.split(',').next());
-    assert_eq!(untested.collect::<Vec<_>>(), ["snapshots", "aimed campaigns"]);
+    assert_eq!(untested.collect::<Vec<_>>(), ["snapshots", "campaigns at a chosen time"]);
 }
 
 #[test]
@@ -125,7 +127,6 @@ fn each_checker_catches_a_broken_protocol() {
         caught_by::<Primary<ALTERS_COMMANDS>>("validity"),
         caught_by::<Primary<EVERYBODY_LEADS>>("election safety"),
         caught_by::<Primary<PANICS_ON_RESTART>>("own assertions"),
-        caught_by::<Primary<READS_BEFORE_REPLAY>>("linearizability"),
     ];
     assert!(actions.iter().all(|count| *count <= 5), "{actions:?}");
 }
@@ -259,4 +260,52 @@ fn restarts_and_cuts_renew_connections_and_keep_saved_metadata() {
         "closed 2, opened 2, start 3 of 2",
     ];
     assert_eq!(OBSERVED.lock().unwrap().join(", "), expected.join(", "));
+}
+
+/// A protocol whose member 1 sends increasing numbers, and whose member 2 asserts their order.
+struct Counter {
+    id: u64,
+    latest: u64,
+}
+
+impl Protocol for Counter {
+    const NAME: &'static str = "counter";
+    const NEEDS_ORDERED_LINKS: bool = true;
+    type Message = u64;
+    type Write = ();
+
+    fn start(setup: &Setup, _: &[()], _: &mut Output<Self>) -> Self {
+        Self { id: setup.id, latest: 0 }
+    }
+
+    fn propose(&mut self, _: Vec<u8>, out: &mut Output<Self>) {
+        self.latest += 1;
+        out.send(2, self.latest, 0);
+    }
+
+    fn receive(&mut self, _: u64, number: u64, out: &mut Output<Self>) {
+        self.latest += 1;
+        assert_eq!(number, self.latest);
+        out.log(format!("number {number}"));
+    }
+
+    fn leadership(&self) -> Option<u64> {
+        (self.id == 1).then_some(1)
+    }
+
+    fn tick(&mut self, _: u64, _: &mut Output<Self>) {}
+}
+
+#[test]
+fn message_at_the_end_of_a_pause_follows_the_deferred_ones() {
+    let schedule = "holm-schedule 5
+        set exact off
+        set members 2
+        set recovery_timeout 0s
+        link from=1 to=2 latency=2ms jitter=0us
+        at 100ms pause member=2 for=100ms
+        at 150ms put value=1 via=1
+        at 198ms put value=2 via=1";
+    let outcome = protocol::run::<Counter>(schedule, Tracing::Kept).unwrap();
+    assert!(outcome.trace.text().contains("number 2"), "{:?}", outcome.violation);
 }

@@ -58,6 +58,19 @@ pub(super) fn shrink<S: Simulator>(
     let Some(violation) = simulator.run(schedule, Tracing::Off)?.violation else {
         return Err(format!("seed {seed} violates no invariant: {}", schedule.summary()));
     };
+    require_shrinkable(&violation)?;
+
+    let run = |candidate| simulator.run(&candidate, Tracing::Off).expect("the original runs");
+    let mut display = ShrinkDisplay::new(tries_max);
+    let shrunk = schedule.shrink(&run, tries_max, &mut |progress| display.update(progress));
+    shrunk.ok_or_else(|| format!("seed {seed} fails only in some runs"))
+}
+
+/// Checks that a run has ended with a violation of an invariant.
+///
+/// # Errors
+/// Fails if one of the schedule's own lines has ended it.
+pub fn require_shrinkable(violation: &crate::Violation) -> Result<(), String> {
     if [deviation::CHECKER, expectation::CHECKER].contains(&violation.checker) {
         return Err(format!(
             "only a violation can be shrunk, but a line of the schedule fails first; correct or \
@@ -65,9 +78,5 @@ pub(super) fn shrink<S: Simulator>(
             violation.says
         ));
     }
-
-    let run = |candidate| simulator.run(&candidate, Tracing::Off).expect("the original runs");
-    let mut display = ShrinkDisplay::new(tries_max);
-    let shrunk = schedule.shrink(&run, tries_max, &mut |progress| display.update(progress));
-    shrunk.ok_or_else(|| format!("seed {seed} fails only in some runs"))
+    Ok(())
 }

@@ -126,14 +126,27 @@ impl<P: Protocol> Cluster<P> {
                     machine.stalled -= 1;
                 }
 
-                for event in std::mem::take(&mut machine.deferred) {
-                    self.schedule(self.now, event);
-                }
+                let deferred = std::mem::take(&mut machine.deferred);
+                self.resume(deferred);
             }
             Action::NoRelay { .. } => self.network.no_relay -= 1,
             _ => self.change_links(action, Phase::End),
         }
         Ok(())
+    }
+
+    /// Schedules the events that a member has deferred.
+    fn resume(&mut self, mut events: Vec<Event<P::Message>>) {
+        // A message that arrives at this instant must not overtake them.
+        if !events.is_empty() {
+            let is_delivery = |_: &_, event: &mut Event<_>| matches!(event, Event::Deliver(_));
+            let arriving = self.queue.extract_if(..=(self.now, u64::MAX), is_delivery);
+            events.extend(arriving.map(|(_, event)| event));
+        }
+
+        for event in events {
+            self.schedule(self.now, event);
+        }
     }
 
     /// Ends all active faults, and cancels those that have not begun.
@@ -185,8 +198,14 @@ impl<P: Protocol> Cluster<P> {
         let machine = &mut self.machines[member];
         machine.held_down += 1;
         let deferred = std::mem::take(&mut machine.deferred);
+        let mut why = "crashed".to_owned();
         if let Some(process) = machine.process.take() {
             let kept = usize::try_from(kept).unwrap_or(usize::MAX);
+            match process.pending.len().saturating_sub(kept) {
+                0 => {}
+                1 => why += ", and lost its newest write",
+                lost => why += &format!(", and lost its {lost} newest writes"),
+            }
             machine.disk.extend(process.pending.into_iter().take(kept));
         }
 
@@ -195,7 +214,7 @@ impl<P: Protocol> Cluster<P> {
         self.network.invalidate_routes();
 
         let node = member as u64 + 1;
-        self.trace.record(self.now, || TraceEvent::Down { node, why: "crashed".into() });
+        self.trace.record(self.now, || TraceEvent::Down { node, why: why.into() });
         for event in deferred {
             if let Event::Deliver(envelope) = event {
                 self.trace_loss(&envelope, "the receiver is down");

@@ -65,16 +65,19 @@ pub(super) fn probe(pool: &Pool) -> Result<Vec<Extension>, String> {
         lease_reads: false,
         metadata: None,
     };
-    let request = Request::start(&setup, &[]);
-    let line = request.line();
-
     let mut process = pool.spawn()?;
-    let result = match process.exchange(&line) {
-        Ok(()) => parse_response(&process, &request, setup.members),
-        Err(error) => Err(error.to_string()),
+    let mut exchange = |request: &Request<'_>| {
+        let line = request.line();
+        let result = match process.exchange(&line) {
+            Ok(()) => parse_response(&process, request, setup.members),
+            Err(error) => Err(error.to_string()),
+        };
+        result.map_err(|problem| report("the program", &problem, &line, &mut process))
     };
-    let response =
-        result.map_err(|problem| report("the program", &problem, &line, &mut process))?;
+    let response = exchange(&Request::start(&setup, &[]))?;
+
+    // Only a trace needs this request, so a mistake in it would surface only with a failure.
+    exchange(&Request::Describe)?;
 
     // This output belongs to no trace.
     process.stderr_tail.take_lines();

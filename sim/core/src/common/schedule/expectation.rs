@@ -195,7 +195,11 @@ impl Expectation {
 
     fn unmet_keys(&self, member: u64, states: &impl MemberStates) -> impl Iterator<Item = Key> {
         let is_unmet = move |(key, wanted): &&(Key, Wanted)| {
-            let Some(actual) = states.get(member, *key) else { return true };
+            // `try` passes over what a running black box does not show, such as its vote.
+            let Some(actual) = states.get(member, *key) else {
+                let is_down = states.get(member, Key::Role) == Some(Actual::Role(DOWN));
+                return is_down || !self.is_optional;
+            };
 
             // A member continues to follow a leader that is down or deposed.
             if (*key, wanted) == (Key::Leader, &Wanted::AnyMember) {

@@ -41,7 +41,8 @@ settings! {
     election_ticks = 15 in 2..=1_000;
     /// The heartbeat interval, in ticks.
     heartbeat_ticks = 3 in 1..=100;
-    /// 1 if pre-vote is enabled.
+    /// 1 if pre-vote is enabled. In the plan of a `protocol::Failure`, 2 turns off both it and
+    /// check-quorum, and a clock jump of `u64::MAX` milliseconds stands for a campaign.
     pre_vote = 1 in 0..=2;
     /// The maximum number of entries in one `Append` message.
     append_entries_max = 64 in 1..=1_024;

@@ -94,9 +94,9 @@ impl Nemesis {
         self.reaction.ends_faults = true;
         self.excluded.clear();
 
-        let (from, lasting) = (leader, self.round_trip);
-        for to in (1..=self.members).filter(|to| *to != from) {
-            self.add(0, Action::Duplicate { from, to, millionths: ALWAYS, lasting });
+        let lasting = self.round_trip;
+        for to in (1..=self.members).filter(|to| *to != leader) {
+            self.add(0, Action::Duplicate { from: leader, to, millionths: ALWAYS, lasting });
         }
         for _ in 0..READ_BURST {
             self.read(leader);
@@ -119,7 +119,10 @@ impl Nemesis {
         // An even number of members is sometimes split in half.
         let size = (self.members - self.random.below(2)) / 2;
         let excludes_head = size > 0 && self.random.happens(self.habits.failovers);
-        let mut minority = Vec::from_iter(head.filter(|_| excludes_head));
+        let mut minority = Vec::new();
+        if excludes_head {
+            minority.extend(head);
+        }
 
         while (minority.len() as u64) < size {
             let member = self.random.between(1, self.members);
