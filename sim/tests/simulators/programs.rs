@@ -3,7 +3,7 @@
 
 use crate::{browser, scratch};
 use std::collections::BTreeSet;
-use std::io::Read;
+use std::io::read_to_string;
 use std::process::{Command, Stdio};
 
 const EXAMPLE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/examples/raft.py");
@@ -211,7 +211,7 @@ fn options_of_own_simulators_are_refused() {
 fn hanging_program() -> String {
     let created = Command::new("mkfifo").arg(scratch::directory().join("alive")).status().unwrap();
     assert!(created.success());
-    script("now_millis", "sleep 1000 >alive & wait")
+    script("now_millis", "{ sleep 60; echo survived; } >alive & wait")
 }
 
 /// Returns once a child has opened the pipe `alive`. The pipe ends when that child does.
@@ -223,7 +223,7 @@ fn wait_for_child() -> std::fs::File {
 fn hanging_program_is_an_error_and_leaves_no_process() {
     let mut command = command("check --response-timeout 2s", &["sh", "-c", &hanging_program()]);
     let simulator = command.stderr(Stdio::piped()).spawn().unwrap();
-    wait_for_child().read_to_end(&mut Vec::new()).unwrap();
+    assert_eq!(read_to_string(wait_for_child()).unwrap(), "");
 
     let output = simulator.wait_with_output().unwrap();
     Finished { code: output.status.code(), text: String::from_utf8(output.stderr).unwrap() }
@@ -235,11 +235,11 @@ fn hanging_program_is_an_error_and_leaves_no_process() {
 fn killed_simulator_leaves_no_process() {
     let mut command = command("check --response-timeout 1h", &["sh", "-c", &hanging_program()]);
     let mut simulator = command.stderr(Stdio::null()).spawn().unwrap();
-    let mut alive = wait_for_child();
+    let alive = wait_for_child();
 
     simulator.kill().unwrap();
     simulator.wait().unwrap();
-    alive.read_to_end(&mut Vec::new()).unwrap();
+    assert_eq!(read_to_string(alive).unwrap(), "");
 }
 
 /// Writes the example with one replacement, and returns the command that runs it.
