@@ -214,7 +214,7 @@ impl<P: Protocol> Cluster<P> {
         self.network.invalidate_routes();
 
         let node = member as u64 + 1;
-        self.trace.record(self.now, || TraceEvent::Down { node, why: why.into() });
+        self.trace.record(self.now, || TraceEvent::Down { node, why });
         for event in deferred {
             if let Event::Deliver(envelope) = event {
                 self.trace_loss(&envelope, "the receiver is down");
