@@ -70,7 +70,9 @@ impl fmt::Display for Outcome {
         }
 
         match &self.violation {
-            Some(violation) => write!(f, "; {}: {violation}", Violation::label(violation.checker)),
+            Some(violation) => {
+                write!(f, "; {}: {violation}", crate::trace::failure_label(violation.checker))
+            }
             None => Ok(()),
         }
     }

@@ -24,6 +24,16 @@ pub use validate::{TraceError, check};
 /// The version of the JSON trace format, stated in the first line of a trace.
 pub const VERSION: u32 = 3;
 
+/// The checker that fails if a schedule's expectation is not met.
+pub(crate) const EXPECTATION_CHECKER: &str = "expectation";
+
+/// Returns the word that introduces a failure of this checker in all output. A schedule whose
+/// expectation fails has missed its situation, but nothing is broken.
+#[doc(hidden)]
+pub fn failure_label(checker: &str) -> &'static str {
+    if checker == EXPECTATION_CHECKER { "UNEXPECTED" } else { "BROKEN" }
+}
+
 /// The events of a run, in time order. The default value discards all events;
 /// [`recording`](Self::recording) creates a trace that stores them.
 #[derive(Clone, Debug, Default)]

@@ -79,7 +79,7 @@ impl Check {
         let mut trace = subject.run(&shrunk.plan, Tracing::Kept)?.trace;
         trace.provenance = provenance();
 
-        let label = Violation::label(shrunk.checker);
+        let label = holm_sim_core::trace::failure_label(shrunk.checker);
         print(&format!("seed {seed}: {label}: {}: {}\n", shrunk.checker, shrunk.says))?;
         print(&format!("{}\n{}\n", last_log_lines(&trace), shrunk.plan.text()))?;
 

@@ -246,7 +246,7 @@ impl Totals {
         if let Some(checker) = outcome.expected_violation(mode) {
             *self.expected_violations.entry(checker).or_default() += 1;
         } else if let Some(violation) = &outcome.violation {
-            let label = Violation::label(violation.checker);
+            let label = crate::trace::failure_label(violation.checker);
             bar.suspend(|| eprintln!("seed {seed}: {label}: {violation}"));
             self.failing.insert(seed, outcome.to_string());
             bar.set_message(format!("{} failing", self.failing.len()));

@@ -1,6 +1,5 @@
 //! [`Violation`], the report of a checker.
 
-use super::schedule::expectation;
 use std::fmt;
 
 /// A violated invariant.
@@ -13,13 +12,6 @@ pub struct Violation {
 }
 
 impl Violation {
-    /// Returns the word that introduces a failure of this checker in all output. A schedule whose
-    /// expectation fails has missed its situation, but nothing is broken.
-    #[doc(hidden)]
-    pub fn label(checker: &str) -> &'static str {
-        if checker == expectation::CHECKER { "UNEXPECTED" } else { "BROKEN" }
-    }
-
     /// Appends a clause to the description.
     #[doc(hidden)]
     pub fn with_context(self, context: impl fmt::Display) -> Self {

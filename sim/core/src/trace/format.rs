@@ -2,8 +2,7 @@
 
 use super::details::DetailedLine;
 use super::provenance::Provenance;
-use super::{Line, State, TraceEvent};
-use crate::common::violation::Violation;
+use super::{Line, State, TraceEvent, failure_label};
 use std::collections::BTreeMap;
 
 const MICROS_PER_SECOND: u64 = 1_000_000;
@@ -85,7 +84,7 @@ fn columns(event: &TraceEvent) -> (String, &'static str, String) {
         }
         TraceEvent::Phase { phase } => (no_actor(), "phase", (*phase).to_owned()),
         TraceEvent::Violation { checker, says } => {
-            (no_actor(), Violation::label(checker), format!("{checker}: {says}"))
+            (no_actor(), failure_label(checker), format!("{checker}: {says}"))
         }
     }
 }

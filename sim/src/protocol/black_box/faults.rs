@@ -169,8 +169,8 @@ impl<P: Protocol> Cluster<P> {
         ends.into_iter().try_for_each(|(_, event)| self.dispatch(event))
     }
 
-    /// Brings the end of the faults in effect forward to `time`, and returns their numbers. Each end
-    /// keeps its rank among simultaneous events, as if the fault had been that short all along.
+    /// Brings the end of the faults in effect forward to `time`, and returns their numbers. Each
+    /// end keeps its rank among simultaneous events, as if the fault had always been that short.
     pub(super) fn shorten_faults(&mut self, time: u64) -> Vec<u64> {
         let is_end = |_: &_, event: &mut Event<_>| matches!(event, Event::End(..));
         let ends: Vec<_> = self.queue.extract_if((time + 1, 0).., is_end).collect();

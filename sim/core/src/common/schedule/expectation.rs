@@ -18,7 +18,7 @@ use std::fmt;
 use std::ops::RangeInclusive;
 
 /// The checker that fails if an expectation is not met.
-pub const CHECKER: &str = "expectation";
+pub const CHECKER: &str = crate::trace::EXPECTATION_CHECKER;
 pub const KEYWORD: &str = "expect";
 
 const MEMBER: Notation = Notation::number("member", Unit::Plain);

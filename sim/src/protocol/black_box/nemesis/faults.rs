@@ -56,8 +56,8 @@ pub(super) const EXCLUSIONS: [Fault; 10] = {
 impl Nemesis {
     /// Ends all faults, and lets only another bare quorum work.
     ///
-    /// Raft is safe because any two quorums share a member. With bare quorums that is often a single
-    /// one, so whatever it forgets or misjudges does harm at once.
+    /// Raft is safe because any two quorums share a member. With bare quorums that is often a
+    /// single one, so whatever it forgets or misjudges does harm at once.
     pub(super) fn change_quorum(&mut self, moment: Moment, leaders: &[u64]) {
         self.reaction.ends_faults = true;
         let head = moment.head.or_else(|| leaders.last().copied());
