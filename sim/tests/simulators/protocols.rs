@@ -309,3 +309,43 @@ fn message_at_the_end_of_a_pause_follows_the_deferred_ones() {
     let outcome = protocol::run::<Counter>(schedule, Tracing::Kept).unwrap();
     assert!(outcome.trace.text().contains("number 2"), "{:?}", outcome.violation);
 }
+
+/// A protocol whose members respond to each message, and count them.
+struct Echo(u64);
+
+impl Protocol for Echo {
+    const NAME: &'static str = "echo";
+    type Message = ();
+    type Write = ();
+
+    fn start(setup: &Setup, _: &[()], out: &mut Output<Self>) -> Self {
+        out.send(3 - setup.id, (), 0);
+        Self(0)
+    }
+
+    fn receive(&mut self, from: u64, (): (), out: &mut Output<Self>) {
+        self.0 += 1;
+        assert!(self.0 < 100_000, "the messages multiply");
+        out.send(from, (), 0);
+    }
+
+    fn leadership(&self) -> Option<u64> {
+        None
+    }
+
+    fn tick(&mut self, _: u64, _: &mut Output<Self>) {}
+    fn propose(&mut self, _: Vec<u8>, _: &mut Output<Self>) {}
+}
+
+#[test]
+fn duplicates_of_an_endless_exchange_stay_bounded() {
+    let schedule = "holm-schedule 5
+        set members 2
+        set duplicates 50%
+        set duplicate_delay 1ms
+        set faults_end 100ms
+        set recovery_timeout 0s
+        link from=1 to=2 latency=2ms jitter=0us";
+    let violation = protocol::run::<Echo>(schedule, Tracing::Off).unwrap().violation.unwrap();
+    assert!(violation.says.contains("has committed no new command"), "{violation}");
+}

@@ -22,6 +22,9 @@ const TIMEOUT_MICROS_MIN: u64 = 200_000;
 const TIMEOUTS_MAX: u32 = 4;
 /// The default of the transport's `queue_frames_max`.
 const QUEUE_MESSAGES_MAX: usize = 4_096;
+/// No message is duplicated while more events than this are pending. Otherwise the messages of
+/// members that keep responding to each other would multiply without end.
+const DUPLICATION_EVENTS_MAX: usize = 1_000;
 
 /// The model of the links.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Deserialize)]
@@ -126,7 +129,9 @@ impl<P: Protocol> Cluster<P> {
         match self.network.send(self.now, from, to, bytes, &mut Vec::new()) {
             SendOutcome::Lost(loss) => self.trace_loss(&envelope, loss.name()),
             SendOutcome::Arrives { arrives_at, duplicate_at } => {
-                if let Some(time) = duplicate_at {
+                if let Some(time) = duplicate_at
+                    && self.queue.len() <= DUPLICATION_EVENTS_MAX
+                {
                     let copy = Envelope { line: self.trace.lines().len(), ..envelope.clone() };
                     self.trace_sent(&copy);
                     self.trace.set_delivery_time(copy.line, time);
