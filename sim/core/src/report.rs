@@ -10,7 +10,6 @@ use crate::common::schedule::Class;
 use crate::common::schedule::actions::AnyAction;
 use crate::common::schedule::deviation::DEVIATIONS;
 use crate::common::units::MILLISECOND;
-use crate::common::violation::Violation;
 use crate::compat::reports::reported_keyword;
 use crate::core_sim::schedule::Action;
 use crate::node_schedule::limits;

@@ -5,7 +5,7 @@ use super::single::silence_panics;
 use super::{CommandResult, Shard, Simulator, compare_traces, schedule};
 use crate::common::schedule::file::ScheduleFile;
 use crate::trace::provenance::ProvenanceKeys;
-use crate::{Coverage, Mode, Outcome, Tracing, Violation, World};
+use crate::{Coverage, Mode, Outcome, Tracing, World};
 use indicatif::{ProgressBar, ProgressStyle};
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
