@@ -127,6 +127,10 @@ export class Timeline {
     for (const [name, bars] of laneContents(index, classes)) {
       if (bars.length === 0 && name !== "leader") continue;
       const rows = assignRows(bars);
+
+      // A crash is drawn last, or the next bar would cover one with an immediate restart.
+      bars.sort((a, b) => Number(a.label === "down") - Number(b.label === "down"));
+
       const height = Math.min(rows * ROW_HEIGHT, LANE_HEIGHT_MAX);
       this.lanes.push({ name, bars, rows, top: this.height, height });
       this.height += height + 2;
@@ -175,6 +179,17 @@ export class Timeline {
       from: Math.max(0, Math.min(this.t - length / 2, this.index.end - length)),
       length,
     };
+    this.draw();
+  }
+
+  /**
+   * Shows the time up to `to`, from a little before `from`.
+   * @param {number} from
+   * @param {number} to
+   */
+  showRange(from, to) {
+    const start = Math.max(0, from - Math.max(1000, (to - from) / 10));
+    this.range = { from: start, length: Math.max(1, to - start) };
     this.draw();
   }
 

@@ -46,6 +46,8 @@ const KINDS = {
 };
 /** The number of active faults or requests that are listed. */
 const LISTED_MAX = 40;
+/** How long after the faults the page of a stuck protocol opens, before its logs have grown. */
+const STUCK_MICROS = 1_000_000;
 
 /** @param {string} id */
 const byId = (id) => /** @type {HTMLElement} */ (document.getElementById(id));
@@ -309,6 +311,37 @@ class View {
 
     const { holm, commit, mutation } = this.index.header;
     if (holm) byId("build").textContent = `Holm ${holm}, commit ${commit}, mutation ${mutation}`;
+
+    /** The position at which the page opens. */
+    this.opening = lines.length - 1;
+    if (violation && this.index.header.world === "protocol") this.showCause(violation.line);
+  }
+
+  /**
+   * Shows what led to a protocol's violation. A shrunk schedule's actions often take only a moment.
+   * @param {Line} violation
+   */
+  showCause(violation) {
+    const { lines, header, actions, major } = this.index;
+    if (violation.e === "violation" && violation.checker === "liveness") {
+      this.opening = this.index.positionAt(header.faults_end + STUCK_MICROS);
+    }
+
+    const end = lines[this.opening].t;
+    const [firstAction] = actions.values();
+    this.timeline.showRange(Math.min(firstAction?.from ?? 0, end), end);
+
+    // Votes and requests explain most violations, although they are not major events.
+    const majors = new Set(major);
+    const positions = [...lines.keys()].slice(0, this.opening + 1).filter((position) => {
+      const line = lines[position];
+      const isVote = line.e === "sent" && line.kind === "voted";
+      return majors.has(position) || isVote || line.e === "asks" || line.e === "answered";
+    });
+    byId("summary").hidden = false;
+    byId("summary-events").replaceChildren(
+      ...positions.slice(-LISTED_MAX).map((position) => this.eventItem(position)),
+    );
   }
 
   listen() {
@@ -354,12 +387,12 @@ class View {
     handlers[event.key]?.();
   }
 
-  /** Jumps to the position in the URL fragment, or else to the end, which has any violation. */
+  /** Jumps to the position in the URL fragment, or else to the opening position. */
   open() {
     const [, key, value] = /^#(line|t)=(\d+)$/.exec(location.hash) ?? [];
     if (key === "t") this.seek(Number(value));
     else if (key === "line") this.show(Number(value) - 1);
-    else this.show(this.index.lines.length - 1);
+    else this.show(this.opening);
   }
 
   violation() {
@@ -451,17 +484,23 @@ class View {
   events(position) {
     const from = Math.max(0, position - LINES_AROUND);
     const around = this.index.lines.slice(from, position + LINES_AROUND + 1);
-    byId("events").replaceChildren(
-      ...around.map((line, i) => {
-        const entry = document.createElement("li");
-        entry.textContent = `${seconds(line.t)} ${describe(line)}`;
-        entry.classList.toggle("now", from + i === position);
-        entry.classList.toggle("violation", line.e === "violation");
-        entry.classList.toggle("major", ["down", "begin", "end", "note", "phase"].includes(line.e));
-        entry.addEventListener("click", () => this.show(from + i));
-        return entry;
-      }),
-    );
+    const items = around.map((_, i) => this.eventItem(from + i));
+    items[position - from].classList.add("now");
+    byId("events").replaceChildren(...items);
+  }
+
+  /**
+   * Returns a list item that describes the line at `position`, and jumps to it on a click.
+   * @param {number} position
+   */
+  eventItem(position) {
+    const line = this.index.lines[position];
+    const item = document.createElement("li");
+    item.textContent = `${seconds(line.t)} ${describe(line)}`;
+    item.classList.toggle("violation", line.e === "violation");
+    item.classList.toggle("major", ["down", "begin", "end", "note", "phase"].includes(line.e));
+    item.addEventListener("click", () => this.show(position));
+    return item;
   }
 }
 
