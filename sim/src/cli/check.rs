@@ -1,7 +1,7 @@
 //! The subcommand `check`.
 
 use super::CommandResult;
-use super::subject::{ProgramOptions, Subject, quote};
+use super::subject::{FOUND_IN_PROGRAM, ProgramOptions, Subject, quote};
 use clap::Args;
 use holm_sim::protocol::Summary;
 use holm_sim::trace::{Trace, TraceEvent};
@@ -68,19 +68,24 @@ impl Check {
         plan: &Plan,
         Violation { checker, says }: Violation,
     ) -> Result<(), String> {
+        let mut origin = provenance().to_string();
+        if self.program.is_given() {
+            origin = format!("{origin}\n{FOUND_IN_PROGRAM}");
+        }
+
         // Shrinking may take long, so an interruption must not lose the failure.
         let path = self.out.join(format!("{}-{seed}.schedule", checker.replace(' ', "-")));
         let original = Shrunk { plan: plan.clone(), checker, says, tried: 0 };
-        save_schedule(&original, &provenance(), &path)?;
+        save_schedule(&original, &origin, &path)?;
 
         let shrunk = subject.shrink(plan, self.tries)?;
-        save_schedule(&shrunk, &provenance(), &path)?;
-
-        let mut trace = subject.run(&shrunk.plan, Tracing::Kept)?.trace;
-        trace.provenance = provenance();
+        save_schedule(&shrunk, &origin, &path)?;
 
         let label = holm_sim_core::trace::failure_label(shrunk.checker);
         print(&format!("seed {seed}: {label}: {}: {}\n", shrunk.checker, shrunk.says))?;
+
+        let mut trace = subject.run(&shrunk.plan, Tracing::Kept)?.trace;
+        trace.provenance = provenance();
         print(&format!("{}\n{}\n", last_log_lines(&trace), shrunk.plan.text()))?;
 
         let page = view::page(&trace.json()).map_err(|error| error.to_string())?;

@@ -1,7 +1,7 @@
 //! [`AnySimulator`]: the simulator that the options of `holm-sim` select.
 
 use super::World;
-use super::subject::{ProgramOptions, Subject};
+use super::subject::{FOUND_IN_PROGRAM, ProgramOptions, Subject};
 use clap::{ArgGroup, Args};
 use holm_runtime::topology::Topology;
 use holm_sim::core_sim::FixedTopology;
@@ -165,6 +165,11 @@ impl Simulator for AnySimulator {
         }
         if self.black_box {
             return Plan::parse(text).map(AnySchedule::from_core);
+        }
+
+        // A run that passes on Holm would look as if the program had been fixed.
+        if text.contains(FOUND_IN_PROGRAM) {
+            eprintln!("warning: this runs Holm's core; add `-- COMMAND` to run the failed program");
         }
         AnySchedule::parse(text)
     }

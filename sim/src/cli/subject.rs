@@ -8,6 +8,8 @@ use holm_sim_core::core_sim::schedule::Plan;
 use std::time::Duration;
 
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
+/// The comment in a schedule on which a program has failed.
+pub(super) const FOUND_IN_PROGRAM: &str = "# found in a program; run it with `-- COMMAND`";
 
 pub(super) enum Subject {
     Holm,

@@ -399,7 +399,8 @@ impl Scenario {
 
     pub(super) fn options(&self) -> Options {
         let Settings { check_quorum, lease_reads, transport, .. } = self.settings;
-        Options { witness: self.witness(), check_quorum, lease_reads, transport }
+        let witness = self.witness();
+        Options { witness, check_quorum, lease_reads, transport, pending_events_max: None }
     }
 
     /// Returns the simulator's island (network location) for a site with members.

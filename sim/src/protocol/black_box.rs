@@ -123,6 +123,9 @@ pub(crate) struct Options {
     pub(crate) check_quorum: Option<bool>,
     pub(crate) lease_reads: bool,
     pub(crate) transport: Transport,
+    /// More pending events than this mean that the members' messages multiply. An experiment has
+    /// no such limit, because it may overload the cluster on purpose.
+    pub(crate) pending_events_max: Option<usize>,
 }
 
 /// The complete state of one run.
@@ -219,6 +222,14 @@ impl<P: Protocol> Cluster<P> {
         self.instant_events = if time == self.now { self.instant_events + 1 } else { 0 };
         if self.instant_events > INSTANT_EVENTS_MAX {
             let says = format!("the members exchange messages without end at {}", seconds(time));
+            return Err(self.observer.violation("liveness", &says));
+        }
+
+        // Messages that multiply would slow the run down until it never ends.
+        if let Some(limit) = self.options.pending_events_max
+            && self.queue.len() > limit
+        {
+            let says = format!("the members' messages multiply: about {limit} are in flight");
             return Err(self.observer.violation("liveness", &says));
         }
 

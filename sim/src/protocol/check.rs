@@ -219,6 +219,11 @@ fn shrink_under(
             return passed.clone();
         }
 
+        // Relays are Holm's default, but a reader expects a cut link to separate its two ends.
+        if candidate.settings.relaying && !settings.relaying {
+            return passed.clone();
+        }
+
         candidate.settings.recovery_timeout = timeout;
         run(candidate)
     };

@@ -86,9 +86,11 @@ fn check_with_crashing_program_saves_shrunk_failure_with_stderr() {
     let checked = run_script("check --tries 20", "now_millis", crash);
     checked.assert(1, &["own assertions", "exits (exit status: 3)", ": first\n", " replay fail"]);
     assert!(read_file("failures/own-assertions-0.html").contains(r#""says":"first""#));
+    assert!(read_file("failures/own-assertions-0.schedule").contains("set relaying off"));
 
     let replayed = run_script("replay failures/own-assertions-0.schedule", "now_millis", crash);
     replayed.assert(1, &["first\n", "ends with: last"]);
+    run("replay failures/own-assertions-0.schedule", &[]).assert(0, &["this runs Holm's core"]);
     run_script("shrink --seed 0 --tries 5", "now_millis", crash).assert(0, &["holm-schedule"]);
 }
 
@@ -302,4 +304,17 @@ fn page_of_program_shows_only_what_it_reveals() {
         "{shown}"
     );
     assert!(!shown.contains("durable 0") && !shown.contains("data-error"), "{shown}");
+}
+
+#[test]
+#[ignore = "needs Chromium; run `cargo xtask ignored`"]
+fn page_of_failure_lists_what_led_to_it() {
+    let schedule = "holm-schedule 5\nat 10ms power-cut member=2 for=0us\nat 20ms campaign member=1";
+    std::fs::write(scratch::directory().join("crash"), schedule).unwrap();
+    run_script("view crash", "campaign", "exit 3").assert(0, &[]);
+
+    let page = browser::render(&scratch::directory().join("crash.html"), "");
+    let (shown, _) = page.split_once("<script").unwrap();
+    let (_, summary) = shown.split_once(r#"<section id="summary">"#).unwrap();
+    assert!(summary.contains("power-cut") && summary.contains("BROKEN"), "{summary}");
 }

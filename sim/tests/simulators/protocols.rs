@@ -310,10 +310,10 @@ fn message_at_the_end_of_a_pause_follows_the_deferred_ones() {
     assert!(outcome.trace.text().contains("number 2"), "{:?}", outcome.violation);
 }
 
-/// A protocol whose members respond to each message, and count them.
-struct Echo(u64);
+/// A protocol whose members count their messages, and send `RESPONSES` responses to each.
+struct Echo<const RESPONSES: usize>(u64);
 
-impl Protocol for Echo {
+impl<const RESPONSES: usize> Protocol for Echo<RESPONSES> {
     const NAME: &'static str = "echo";
     type Message = ();
     type Write = ();
@@ -325,8 +325,10 @@ impl Protocol for Echo {
 
     fn receive(&mut self, from: u64, (): (), out: &mut Output<Self>) {
         self.0 += 1;
-        assert!(self.0 < 100_000, "the messages multiply");
-        out.send(from, (), 0);
+        assert!(self.0 < 100_000, "the simulator has not ended the exchange");
+        for _ in 0..RESPONSES {
+            out.send(from, (), 0);
+        }
     }
 
     fn leadership(&self) -> Option<u64> {
@@ -346,6 +348,21 @@ fn duplicates_of_an_endless_exchange_stay_bounded() {
         set faults_end 100ms
         set recovery_timeout 0s
         link from=1 to=2 latency=2ms jitter=0us";
-    let violation = protocol::run::<Echo>(schedule, Tracing::Off).unwrap().violation.unwrap();
+    let violation = protocol::run::<Echo<1>>(schedule, Tracing::Off).unwrap().violation.unwrap();
     assert!(violation.says.contains("has committed no new command"), "{violation}");
+}
+
+#[test]
+fn messages_that_multiply_violate_liveness() {
+    let schedule = "holm-schedule 5\nset members 2";
+    let violation = protocol::run::<Echo<2>>(schedule, Tracing::Off).unwrap().violation.unwrap();
+    assert_eq!(violation.checker, "liveness", "{violation}");
+    assert!(violation.says.contains("messages multiply"), "{violation}");
+}
+
+#[test]
+fn schedule_with_learners_is_refused() {
+    let schedule = "holm-schedule 5\nset members 5\nset voters 3";
+    let violation = protocol::run::<Holm>(schedule, Tracing::Off).unwrap().violation.unwrap();
+    assert!(violation.says.contains("`set voters` does not run as written"), "{violation}");
 }

@@ -7,9 +7,9 @@ use crate::common::schedule::shrink::Shrunk;
 use crate::common::schedule::text::format_name;
 use crate::common::schedule::{deviation, expectation};
 use crate::trace::Trace;
-use crate::trace::provenance::Provenance;
 use crate::view::page;
 use crate::{Outcome, Tracing};
+use std::fmt::Display;
 use std::io::{ErrorKind, Write};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -124,14 +124,14 @@ pub(super) fn regress(
 }
 
 /// Formats a plan as a file that ends with its provenance.
-pub fn cited_text(plan: &impl ScheduleFile, provenance: &Provenance) -> String {
+pub fn cited_text(plan: &impl ScheduleFile, provenance: &impl Display) -> String {
     format!("{}# {provenance}\n", plan.text())
 }
 
 /// Writes a shrunk schedule with its violation as a comment, and prints its path and its summary.
 pub fn save_schedule(
     shrunk: &Shrunk<impl ScheduleFile>,
-    provenance: &Provenance,
+    provenance: &impl Display,
     path: &Path,
 ) -> Result<(), String> {
     let text = cited_text(&shrunk.plan, provenance);

@@ -22,6 +22,8 @@ const PROBE_MICROS: u64 = 100_000;
 const COMMAND_SIZES: u64 = 5;
 const COMMAND_BYTES_STEP: u64 = 4;
 const COMMAND_BYTES_MIN: u64 = 8;
+/// Twice what five members have in flight if each sends to all at every tick, with a delay of 5 s.
+const PENDING_EVENTS_MAX: usize = 20_000;
 
 const NEEDS_HOLM: &str = "only Holm's own simulator has that; remove it";
 
@@ -76,8 +78,11 @@ struct Run<P: Protocol> {
 
 impl<P: Protocol> Run<P> {
     fn new(plan: Plan, tracing: Tracing, nemesis: Option<Nemesis>) -> Self {
-        let options =
-            Options { check_quorum: Some(plan.settings.check_quorum), ..Options::default() };
+        let options = Options {
+            check_quorum: Some(plan.settings.check_quorum),
+            pending_events_max: Some(PENDING_EVENTS_MAX),
+            ..Options::default()
+        };
         let mut cluster = Cluster::new(Plan { steps: Vec::new(), ..plan.clone() }, options);
         cluster.signs = nemesis.is_some().then(Vec::new);
         if tracing == Tracing::Kept {
@@ -129,6 +134,7 @@ impl<P: Protocol> Run<P> {
     fn run(mut self) -> (Outcome, Plan) {
         self.trace_header();
         let result = catch_panic(|| {
+            self.require_all_voters()?;
             self.run_faults()?;
             self.check_liveness()
         });
@@ -157,6 +163,16 @@ impl<P: Protocol> Run<P> {
             trace,
         };
         (outcome, self.plan)
+    }
+
+    /// Fails if an exact plan has members that don't vote, which a protocol can't be told.
+    fn require_all_voters(&self) -> Result<(), Violation> {
+        let settings = &self.plan.settings;
+        if settings.exact && settings.voters < settings.members {
+            let says = format!("`set voters` does not run as written: {NEEDS_HOLM}");
+            return Err(Violation { checker: deviation::CHECKER, says });
+        }
+        Ok(())
     }
 
     fn trace_header(&mut self) {
