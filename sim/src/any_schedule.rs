@@ -5,13 +5,14 @@ mod tests;
 
 use crate::common::schedule::file::ScheduleFile;
 use crate::common::schedule::text::format_name;
-use crate::core_sim::FixedTopology;
-use crate::core_sim::search::Search;
 use crate::node_sim::courier_schedule;
 use crate::{
-    Mode, Outcome, Schedule, ShrinkProgress, Shrunk, TextError, Tracing, core_sim, node_sim,
+    Mode, Outcome, Schedule, ShrinkProgress, Shrunk, TextError, Tracing, node_sim,
     shrink_with_progress,
 };
+use holm_sim_core::core_sim;
+use holm_sim_core::core_sim::FixedTopology;
+use holm_sim_core::core_sim::search::Search;
 
 /// The plan of a run in any simulator. This type is not part of the stable API.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -72,8 +73,8 @@ impl AnySchedule {
 
     /// Runs the next plan of a search, and returns it with its outcome.
     pub fn search(search: &mut Search) -> (Self, Outcome) {
-        let plan = search.next_plan();
-        let outcome = search.run(&plan);
+        let plan = search.choose_plan();
+        let outcome = search.try_plan(&plan);
         (Self(Plan::Core(plan)), outcome)
     }
 

@@ -20,6 +20,26 @@ pub(crate) mod root {
     pub use crate::{core_sim as core_world, node_sim as node_world};
 }
 
+/// The items of `core_sim` that take its released plan, in place of those for the current one.
+pub(crate) mod core_sim {
+    #[doc(hidden)]
+    pub use holm_sim_core::compat::schedule::{replay_with_guest, run_plan};
+
+    #[doc(hidden)]
+    pub mod faults {
+        pub use holm_sim_core::compat::schedule::{affected_links, apply_link_fault};
+        pub use holm_sim_core::core_sim::faults::Phase;
+    }
+
+    #[doc(hidden)]
+    pub mod schedule {
+        pub use holm_sim_core::compat::schedule::{Action, Plan, Step};
+        pub use holm_sim_core::core_sim::schedule::{
+            Class, Fidelity, Interface, Latency, Link, SEED_MAX, Settings, Variation, text,
+        };
+    }
+}
+
 /// The former names in `node_sim`.
 pub(crate) mod in_node_sim {
     #[doc(hidden)]

@@ -36,6 +36,7 @@ extern crate madsim_tokio as tokio;
 mod any_schedule;
 mod check;
 mod compat;
+pub mod core_sim;
 #[cfg(feature = "cli")]
 pub mod experiment;
 #[cfg(all(feature = "cli", any(test, feature = "fuzzing")))]
@@ -63,7 +64,7 @@ pub use holm_sim_core::view;
 #[doc(inline)]
 pub use holm_sim_core::{
     Class, Coverage, Mode, Outcome, Random, Schedule, ShrinkProgress, Shrunk, TextError, Tracing,
-    Violation, World, core_sim, shrink_with_progress, trace,
+    Violation, World, shrink_with_progress, trace,
 };
 #[cfg(madsim)]
 pub use node_sim::{FailedService, Machine, Machines, ServiceError, check_node};

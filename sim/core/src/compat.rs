@@ -6,6 +6,7 @@ pub mod encodings;
 mod methods;
 pub mod numeric;
 pub mod reports;
+pub mod schedule;
 pub(crate) mod superseded;
 
 /// The former names in `core_sim`.

@@ -1,14 +1,5 @@
 //! The core simulator: a discrete-event simulation of the Raft core and the write-ahead log,
-//! without the async runtime or the transport.
-//!
-//! A seed generates a [plan](plan::Plan): the settings, the topology, and a schedule of faults,
-//! operator actions and client requests. [`run`] executes the plan on members with simulated disks,
-//! clocks and links. The same plan always produces the same run, so a failure can be
-//! [replayed](replay) and [shrunk](shrink).
-//!
-//! A run has two phases. In the safety phase, faults are injected and the invariant checkers run
-//! after each event. In the liveness phase, the faults have ended: all members must catch up, and
-//! all client requests must complete.
+//! without the async runtime or the transport. `holm_sim::core_sim` describes it.
 
 mod announcements;
 mod benchmark;
@@ -227,7 +218,7 @@ impl Simulation {
     /// Creates a run of `plan` at time 0, with all members stopped. `guests` creates replicas of
     /// the application's state machine, if the run tests one.
     fn new(plan: Plan, tracing: Tracing, guests: Option<Arc<dyn GuestFactory>>) -> Self {
-        let mut streams = RandomStreams::new(&plan, MEMBER_STREAMS, plan.islands.len());
+        let mut streams = RandomStreams::for_plan(&plan, MEMBER_STREAMS, plan.islands.len());
         let members: Vec<Member> = (0..plan.islands.len())
             .map(|member_idx| {
                 Member::new(member_idx, &plan, streams.stream(member_idx, 0).next(), guests.clone())
@@ -235,7 +226,7 @@ impl Simulation {
             .collect();
 
         let count = members.len();
-        let network = Network::new(&plan);
+        let network = Network::for_plan(&plan);
         let trace = if tracing == Tracing::Kept { Trace::recording() } else { Trace::default() };
 
         Self {

@@ -7,10 +7,10 @@ use crate::Random;
 use crate::common::schedule::deviation::{self, Deviations};
 use crate::common::schedule::step::{Naming, Roles};
 use crate::common::violation::Violation;
-use crate::core_sim::schedule::{Action, Class, Step};
 use crate::protocol::Protocol;
 use crate::protocol::black_box::{Cluster, split_off_repetitions};
 use crate::trace::TraceEvent;
+use holm_sim_core::core_sim::schedule::{Action, Class, Step};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 

@@ -4,9 +4,9 @@ use crate::TextError;
 use crate::common::schedule::deviation;
 use crate::common::schedule::step::{LEADER, Naming};
 use crate::common::schedule::text::{File, split_lines};
-use crate::core_sim::schedule::text::FORMAT;
-use crate::core_sim::schedule::{Action, Step};
 use crate::protocol::black_box::Transport;
+use holm_sim_core::core_sim::schedule::text::FORMAT;
+use holm_sim_core::core_sim::schedule::{Action, Step};
 
 /// The actions that apply to any protocol.
 const KEYWORDS: [&str; 22] = [

@@ -7,10 +7,10 @@ use super::statistics::Sample;
 use super::units::MICROS_PER_SECOND;
 use crate::common::outcome::catch_panic;
 use crate::common::violation::Violation;
-use crate::core_sim::schedule::Plan;
 use crate::protocol::Protocol;
 use crate::protocol::black_box::Cluster;
 use crate::trace::{Place, Trace, TraceEvent, VERSION};
+use holm_sim_core::core_sim::schedule::Plan;
 use std::collections::BTreeSet;
 use std::ops::Range;
 

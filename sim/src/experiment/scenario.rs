@@ -4,9 +4,9 @@ use super::units::{
     Bandwidth, MICROS_PER_MILLI, MICROS_PER_SECOND, Micros, Millionths, Span, Timeout,
 };
 use crate::common::schedule::Site as Island;
-use crate::core_sim::schedule::{self, Action, Plan, Variation};
 use crate::protocol::black_box::{Options, Transport};
 use holm_runtime::topology::FileError;
+use holm_sim_core::core_sim::schedule::{self, Action, Plan, Variation};
 use serde::Deserialize;
 use std::collections::BTreeMap;
 

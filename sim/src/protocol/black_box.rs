@@ -21,10 +21,10 @@ use crate::common::active_member;
 use crate::common::clock::Clock;
 use crate::common::units::MILLISECOND;
 use crate::common::violation::Violation;
-use crate::core_sim::network::{HEADER_BYTES, Network, index_of_member};
-use crate::core_sim::random::{MEMBER_STREAMS, RandomStreams};
-use crate::core_sim::schedule::{Action, Plan, Variation};
 use crate::trace::{State, Trace, TraceEvent};
+use holm_sim_core::core_sim::network::{HEADER_BYTES, Network, index_of_member};
+use holm_sim_core::core_sim::random::{MEMBER_STREAMS, RandomStreams};
+use holm_sim_core::core_sim::schedule::{Action, Plan, Variation};
 use nemesis::Sign;
 use observer::Observer;
 use peers::Peer;
@@ -177,12 +177,12 @@ impl<P: Protocol> Cluster<P> {
             options,
             now: 0,
             instant_events: 0,
-            streams: RandomStreams::new(&plan, MEMBER_STREAMS, count),
+            streams: RandomStreams::for_plan(&plan, MEMBER_STREAMS, count),
             queue: BTreeMap::new(),
             scheduled: 0,
             actions: 0,
             written_faults: BTreeMap::new(),
-            network: Network::new(&plan),
+            network: Network::for_plan(&plan),
             connections: (0..count).map(connections).collect(),
             trace: Trace::default(),
             machines: (0..count).map(machine).collect(),

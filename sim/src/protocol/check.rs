@@ -6,8 +6,8 @@ use crate::common::outcome::{Outcome, Tracing};
 use crate::common::schedule::TextError;
 use crate::common::schedule::shrink::{ShrinkProgress, Shrunk, shrink_with_progress};
 use crate::common::violation::Violation;
-use crate::core_sim::plan::Plan;
-use crate::core_sim::schedule;
+use holm_sim_core::core_sim::plan::Plan;
+use holm_sim_core::core_sim::schedule;
 use std::fmt;
 use std::ops::Range;
 
@@ -32,7 +32,7 @@ impl Failure {
     /// Returns the shrunk schedule as the text of a file, for [`run`].
     #[must_use]
     pub fn schedule(&self) -> String {
-        self.plan.decode_timed().text()
+        self.plan.to_current_timed().text()
     }
 }
 
@@ -120,7 +120,7 @@ pub fn sweep<P: Protocol>(seeds: Range<u64>) -> Result<Summary, Box<Failure>> {
             continue;
         };
 
-        let plan = Plan::encode(&plan);
+        let plan = Plan::from_current(&plan);
         let failure = match shrink::<P>(&plan, SHRINK_TRIES) {
             Some(Shrunk { plan, checker, says, .. }) => {
                 Failure { seed, violation: Violation { checker, says }, plan }
@@ -149,7 +149,7 @@ pub fn run<P: Protocol>(schedule: &str, tracing: Tracing) -> Result<Outcome, Tex
 /// protocol. Unlike those of [`check`], its faults have random times, and its networks have relays.
 #[must_use]
 pub fn plan(seed: u64) -> Plan {
-    Plan::encode(&black_box::generate(seed))
+    Plan::from_current(&black_box::generate(seed))
 }
 
 /// Runs a schedule, and returns the number of committed commands. Actions that need Holm's own
@@ -158,7 +158,7 @@ pub fn plan(seed: u64) -> Plan {
 /// # Errors
 /// Returns the first violated invariant.
 pub fn replay<P: Protocol>(plan: &Plan) -> Result<u64, Violation> {
-    let outcome = run_plan::<P>(plan.decode_timed(), Tracing::Off);
+    let outcome = run_plan::<P>(plan.to_current_timed(), Tracing::Off);
     outcome.violation.map_or(Ok(outcome.commits), Err)
 }
 
@@ -166,12 +166,12 @@ pub fn replay<P: Protocol>(plan: &Plan) -> Result<u64, Violation> {
 #[must_use]
 pub fn shrink<P: Protocol>(plan: &Plan, tries_max: u64) -> Option<Shrunk<Plan>> {
     // Each candidate runs as a `Plan` would, so that the result replays exactly.
-    let normalize = |plan: &schedule::Plan| Plan::encode(plan).decode_timed();
+    let normalize = |plan: &schedule::Plan| Plan::from_current(plan).to_current_timed();
     let run = |candidate| run_plan::<P>(normalize(&candidate), Tracing::Off);
 
     let Shrunk { plan, checker, says, tried } =
-        shrink_under(&run, &plan.decode_timed(), tries_max, &mut |_| ())?;
-    Some(Shrunk { plan: Plan::encode(&normalize(&plan)), checker, says, tried })
+        shrink_under(&run, &plan.to_current_timed(), tries_max, &mut |_| ())?;
+    Some(Shrunk { plan: Plan::from_current(&normalize(&plan)), checker, says, tried })
 }
 
 /// Runs a seed, and also returns the schedule that repeats the run.

@@ -14,10 +14,10 @@ mod transcript;
 pub use member::Member;
 
 use super::{generate, run_plan, shrink_plan};
-use crate::core_sim::schedule::Plan;
 use crate::trace::{Trace, TraceEvent};
 use crate::{Outcome, ShrinkProgress, Shrunk, Tracing};
 use format::Extension;
+use holm_sim_core::core_sim::schedule::Plan;
 use pool::Pool;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;

@@ -20,7 +20,7 @@ pub fn run(seed: u64, mode: Mode, tracing: Tracing) -> Outcome {
 /// Runs `plan`. The same plan always gives the same outcome.
 #[must_use]
 pub fn replay(plan: Plan, tracing: Tracing) -> Outcome {
-    run_plan(plan.decode(), tracing)
+    run_plan(plan.to_current(), tracing)
 }
 
 /// Shrinks a failing plan to a smaller one that still fails, using at most `tries_max` runs.
@@ -35,8 +35,8 @@ impl Search {
     /// outcome. The plan joins the corpus if its run reached a new situation.
     pub fn step(&mut self) -> (Plan, Outcome) {
         // The outcome must be that of the returned plan, which may lack some steps.
-        let plan = Plan::encode(&self.next_plan());
-        let outcome = self.run(&plan.decode());
+        let plan = Plan::from_current(&self.choose_plan());
+        let outcome = self.try_plan(&plan.to_current());
         (plan, outcome)
     }
 }

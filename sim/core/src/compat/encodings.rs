@@ -37,7 +37,7 @@ pub trait NumericSettings: Clone + Default {
 fn encode_value(notation: &Notation, value: Value) -> u64 {
     match value {
         Value::Number(number) => number,
-        // A set has no released form, which `check_steps` notices.
+        // A set has no released form.
         Value::Set(_) => 0,
         Value::Word("witness") => Site::Witness.island(),
         Value::Word("harbour") => 1,
@@ -188,7 +188,7 @@ pub fn check_steps<A: AnyAction>(
     Ok(())
 }
 
-fn inexpressible(item: Item, line: &str) -> Problem {
+pub(super) fn inexpressible(item: Item, line: &str) -> Problem {
     item.problem(format!(
         "the type `Plan` can't express `{line}` in this schedule; change that, or run the file \
          with `holm-sim replay`"

@@ -126,7 +126,7 @@ impl Loss {
 impl Network {
     /// Creates the plan's links, each in both directions and without faults. All members start as
     /// down.
-    pub fn new(plan: &Plan) -> Self {
+    pub fn for_plan(plan: &Plan) -> Self {
         let settings = &plan.settings;
         let member_count = plan.islands.len();
 
@@ -147,7 +147,7 @@ impl Network {
         Self {
             member_count,
             links,
-            streams: RandomStreams::new(plan, LINK_STREAMS, member_count * member_count),
+            streams: RandomStreams::for_plan(plan, LINK_STREAMS, member_count * member_count),
             latency: settings.latency,
             loss: settings.loss,
             repeats: settings.duplicates,

@@ -31,7 +31,8 @@ pub struct RandomStreams {
 impl RandomStreams {
     /// Creates `stream_count` streams from the plan's seed. Each `purpose` gives independent
     /// streams. In a simplified run (a version 2 schedule), all streams share one generator.
-    pub fn new(plan: &Plan, purpose: u64, stream_count: usize) -> Self {
+    #[doc(hidden)]
+    pub fn for_plan(plan: &Plan, purpose: u64, stream_count: usize) -> Self {
         let seed = plan.settings.seed;
         let positions = vec![(0, 0); if plan.settings.is_simplified() { 0 } else { stream_count }];
         Self { seed, purpose, random: Random::new(seed, purpose), positions }

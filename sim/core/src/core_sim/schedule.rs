@@ -81,6 +81,17 @@ impl Plan {
     }
 }
 
+impl Settings {
+    /// Returns the setting with this key, if the shrinker changes it.
+    pub(crate) fn shrinkable_value(&mut self, key: &str) -> Option<&mut u64> {
+        match key {
+            "seed" => Some(&mut self.seed),
+            "faults_end" => Some(&mut self.faults_end),
+            _ => None,
+        }
+    }
+}
+
 impl ScheduleFile for Plan {
     fn parse(text: &str) -> Result<Self, TextError> {
         Self::parse(text)
@@ -128,11 +139,7 @@ impl Schedule for Plan {
     }
 
     fn value(&mut self, key: &str) -> Option<&mut u64> {
-        match key {
-            "seed" => Some(&mut self.settings.seed),
-            "faults_end" => Some(&mut self.settings.faults_end),
-            _ => None,
-        }
+        self.settings.shrinkable_value(key)
     }
 
     fn disable(&mut self, key: &str) {

@@ -59,7 +59,7 @@ impl Search {
 
     /// Returns the next plan to run, either newly generated or mutated from the corpus.
     #[doc(hidden)]
-    pub fn next_plan(&mut self) -> Plan {
+    pub fn choose_plan(&mut self) -> Plan {
         const NEW_PLAN_ONE_IN: u64 = 3;
 
         if self.corpus.len() < CORPUS_MIN || self.random.one_in(NEW_PLAN_ONE_IN) {
@@ -72,7 +72,7 @@ impl Search {
 
     /// Runs a plan, which joins the corpus if its run reached a new situation.
     #[doc(hidden)]
-    pub fn run(&mut self, plan: &Plan) -> Outcome {
+    pub fn try_plan(&mut self, plan: &Plan) -> Outcome {
         let mut simulation = Simulation::new(plan.clone(), Tracing::Off, None);
         simulation.situations = Some(Situations::new(plan.islands.len()));
         let (outcome, situations) = simulation.run_observed();

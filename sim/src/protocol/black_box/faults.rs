@@ -4,12 +4,12 @@ use super::{Cluster, Event, RESTART_MICROS};
 use crate::common::random::Random;
 use crate::common::schedule::{Mode, Site};
 use crate::common::violation::Violation;
-use crate::core_sim::faults::{Phase, affected_links, apply_link_fault};
-use crate::core_sim::network::{Network, index_of_member};
-use crate::core_sim::schedule::{Action, Class, Plan, Step, Variation};
-use crate::core_sim::{Overrides, topology};
 use crate::protocol::Protocol;
 use crate::trace::TraceEvent;
+use holm_sim_core::core_sim::faults::{Phase, affected_links, apply_link_fault};
+use holm_sim_core::core_sim::network::{Network, index_of_member};
+use holm_sim_core::core_sim::schedule::{Action, Class, Plan, Step, Variation};
+use holm_sim_core::core_sim::{Overrides, topology};
 
 /// The maximum number of repetitions of one action.
 const REPEATS_MAX: u64 = 1_000;
@@ -22,7 +22,7 @@ pub(crate) fn generate(seed: u64) -> Plan {
     let members = plan.settings.members;
 
     // Every member must commit in the end, so every member needs a path to the others.
-    if Network::new(&plan).components(&[]).iter().any(|component| *component != 0) {
+    if Network::for_plan(&plan).components(&[]).iter().any(|component| *component != 0) {
         let random = &mut Random::new(seed, TOPOLOGY_STREAM);
         let (islands, links) = topology::one_island(members, random);
         plan.islands = islands.into_iter().map(Site::Data).collect();

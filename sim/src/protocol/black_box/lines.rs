@@ -4,11 +4,11 @@ use super::{Cluster, Event};
 use crate::Violation;
 use crate::common::schedule::deviation;
 use crate::common::units::{MILLISECOND, PERMILLE};
-use crate::core_sim::faults::affected_links;
-use crate::core_sim::network::index_of_member;
-use crate::core_sim::schedule::{Action, Class, Step};
 use crate::protocol::Protocol;
 use crate::trace::TraceEvent;
+use holm_sim_core::core_sim::faults::affected_links;
+use holm_sim_core::core_sim::network::index_of_member;
+use holm_sim_core::core_sim::schedule::{Action, Class, Step};
 
 impl<P: Protocol> Cluster<P> {
     /// Begins a step without roles or repetitions. Returns the reason if it can't happen.

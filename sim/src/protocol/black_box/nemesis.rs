@@ -13,9 +13,9 @@ mod settings;
 pub(in crate::protocol) use moments::Sign;
 
 use crate::common::random::Random;
-use crate::core_sim::schedule::{Action, Plan};
 use crate::protocol::Protocol;
 use faults::{EXCLUSIONS, FAULTS, Fault};
+use holm_sim_core::core_sim::schedule::{Action, Plan};
 use moments::{KINDS, Kind, Moment, Watcher};
 use settings::{ALWAYS, TIMEOUT};
 use std::ops::RangeInclusive;

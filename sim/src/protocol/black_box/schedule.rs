@@ -10,10 +10,10 @@ use crate::common::schedule::expectation::{Actual, DOWN, Expectation, Key, Membe
 use crate::common::schedule::step::{LEADER, Naming, Roles};
 use crate::common::units::SECOND;
 use crate::common::violation::Violation;
-use crate::core_sim::network::index_of_member;
-use crate::core_sim::schedule::{Action, Class, Plan, Step};
 use crate::protocol::Protocol;
 use crate::trace::{Place, Trace, TraceEvent, VERSION};
+use holm_sim_core::core_sim::network::index_of_member;
+use holm_sim_core::core_sim::schedule::{Action, Class, Plan, Step};
 use std::collections::BTreeMap;
 
 /// The pause between two commands of the liveness phase, in microseconds.

@@ -7,10 +7,10 @@
 
 use super::{Cluster, Event};
 use crate::common::units::MILLISECOND;
-use crate::core_sim::network::{Loss, OVERTAKING_MICROS, RELAY_MICROS, SendOutcome};
 use crate::protocol::{Frame, Priority, Protocol};
 use crate::trace::TraceEvent;
 use holm_raft_core::PeerLink;
+use holm_sim_core::core_sim::network::{Loss, OVERTAKING_MICROS, RELAY_MICROS, SendOutcome};
 use serde::Deserialize;
 use std::collections::{BTreeMap, VecDeque};
 

@@ -102,12 +102,12 @@ settings! {
 }
 
 impl Plan {
-    plan_methods!(schedule::Plan, FORMAT);
+    plan_methods!(crate::compat::schedule::Plan, FORMAT);
 
     /// Generates the plan for `seed` on a fixed topology.
     #[must_use]
     pub fn generate_on(seed: u64, mode: Mode, fixed: &FixedTopology) -> Self {
-        Self::encode(&schedule::Plan::generate_on(seed, mode, fixed))
+        Self::from_current(&schedule::Plan::generate_on(seed, mode, fixed))
     }
 
     /// Returns a copy of the plan with only the first `members` members. Links and actions that

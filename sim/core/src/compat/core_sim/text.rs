@@ -67,7 +67,7 @@ impl Plan {
         plan.settings.record_version(file.version);
 
         check_members(file, plan.settings.members)?;
-        plan.decode().validate().map_err(|problem| file.locate(problem))?;
+        plan.to_current().validate().map_err(|problem| file.locate(problem))?;
         Ok(plan)
     }
 

@@ -2,6 +2,7 @@
 
 use crate::common::schedule::text::{File, Problem};
 use crate::common::schedule::{Mode, TextError};
+use crate::compat;
 use crate::compat::core_sim::plan::{Plan, Settings};
 use crate::compat::core_sim::text::CURRENT_INTERFACE;
 use crate::compat::core_sim::text::VERSION;
@@ -59,7 +60,7 @@ impl Settings {
 
 impl Plan {
     #[doc(hidden)]
-    pub fn decode(&self) -> schedule::Plan {
+    pub fn to_current(&self) -> schedule::Plan {
         let mut plan = self.decode_literally();
         for (_, step) in &mut plan.steps {
             *step = super::decode_persistence(step.action.clone());
@@ -71,7 +72,7 @@ impl Plan {
     /// Converts the plan for `holm_sim::protocol`, which has no persistent faults, and in which
     /// check-quorum follows pre-vote.
     #[doc(hidden)]
-    pub fn decode_timed(&self) -> schedule::Plan {
+    pub fn to_current_timed(&self) -> schedule::Plan {
         let mut plan = self.decode_literally();
         plan.settings.check_quorum = plan.settings.pre_vote;
         plan
@@ -101,7 +102,7 @@ impl Plan {
 
     /// Converts a plan, without the steps and settings that have no released form.
     #[doc(hidden)]
-    pub fn encode(plan: &schedule::Plan) -> Self {
+    pub fn from_current(plan: &schedule::Plan) -> Self {
         let mut settings: Settings = super::encode_settings(&plan.settings);
         if plan.settings.is_simplified() {
             settings.record_version(2);
@@ -127,14 +128,13 @@ impl Plan {
         }
     }
 
-    /// Like [`encode`](Self::encode), but fails if anything is lost.
-    pub(in crate::compat) fn encode_exactly(plan: &schedule::Plan) -> Result<Self, Problem> {
-        if let Some(expectation) = plan.expectations.first() {
-            return Err(super::inexpressible(expectation.item(), &expectation.to_string()));
-        }
-
-        let released = Self::encode(plan);
-        let decoded = released.decode();
+    /// Like [`from_current`](Self::from_current), but fails if anything is lost.
+    pub(in crate::compat) fn encode_exactly(
+        plan: &compat::schedule::Plan,
+    ) -> Result<Self, Problem> {
+        let plan = &plan.to_current();
+        let released = Self::from_current(plan);
+        let decoded = released.to_current();
         super::check_settings(&plan.settings, &decoded.settings)?;
         super::check_steps(&plan.steps, &decoded.steps)?;
         Ok(released)
@@ -143,7 +143,7 @@ impl Plan {
 
 impl schedule::Plan {
     pub fn from_old_file(file: &File<'_>, text: &str) -> Result<Self, TextError> {
-        let mut plan = Plan::parse_old(file)?.decode();
+        let mut plan = Plan::parse_old(file)?.to_current();
         file.assign_lines(&mut plan.steps);
 
         // A file of an earlier release must replay as it was recorded.

@@ -82,7 +82,7 @@ fn without_link(plan: &Plan, link_idx: usize) -> Option<Plan> {
     let mut plan = plan.clone();
     let Link { from, to, .. } = plan.links.remove(link_idx);
 
-    let mut network = Network::new(&plan);
+    let mut network = Network::for_plan(&plan);
     network.up.fill(true);
     network.route(index_of_member(from), index_of_member(to)).map(|_| plan)
 }

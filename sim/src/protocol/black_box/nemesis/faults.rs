@@ -4,7 +4,7 @@ use super::Nemesis;
 use super::moments::Moment;
 use super::settings::{ALWAYS, LATENCY, TIMEOUT};
 use crate::common::units::MILLISECOND;
-use crate::core_sim::schedule::Action;
+use holm_sim_core::core_sim::schedule::Action;
 
 /// The longest time for which a fault lasts.
 const LASTING_MAX: u64 = 6 * TIMEOUT;

@@ -3,8 +3,8 @@
 use crate::common::random::Random;
 use crate::common::schedule::Site;
 use crate::common::units::MILLISECOND;
-use crate::core_sim::schedule::{Link, Plan, SEED_MAX, Settings, Variation};
 use crate::protocol::Protocol;
+use holm_sim_core::core_sim::schedule::{Link, Plan, SEED_MAX, Settings, Variation};
 
 /// The probability of what is certain, in millionths.
 pub(super) const ALWAYS: u64 = 1_000_000;
