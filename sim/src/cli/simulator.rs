@@ -163,13 +163,14 @@ impl Simulator for AnySimulator {
         if self.program.is_given() {
             return Plan::parse_for_any_protocol(text).map(AnySchedule::from_core);
         }
-        if self.black_box {
-            return Plan::parse(text).map(AnySchedule::from_core);
-        }
 
         // A run that passes on Holm would look as if the program had been fixed.
         if text.contains(FOUND_IN_PROGRAM) {
             eprintln!("warning: this runs Holm's core; add `-- COMMAND` to run the failed program");
+        }
+
+        if self.black_box {
+            return Plan::parse(text).map(AnySchedule::from_core);
         }
         AnySchedule::parse(text)
     }

@@ -361,6 +361,24 @@ fn messages_that_multiply_violate_liveness() {
 }
 
 #[test]
+fn events_that_faults_cause_do_not_count_as_multiplying() {
+    let long_pause = "holm-schedule 5
+        set tick 1ms
+        set heartbeat_ticks 1
+        set election_timeout 100ms
+        at 100ms campaign member=1
+        at 1s pause member=2 for=25s";
+    let flap = "at 1s flap a=1 b=2 period=10ms for=20s\n";
+    let many_flaps =
+        format!("holm-schedule 5\nset exact off\nset faults_end 2s\n{}", flap.repeat(21));
+
+    for schedule in [long_pause, &many_flaps] {
+        let outcome = protocol::run::<Holm>(schedule, Tracing::Off).unwrap();
+        assert!(outcome.violation.is_none(), "{:?}", outcome.violation);
+    }
+}
+
+#[test]
 fn schedule_with_learners_is_refused() {
     let schedule = "holm-schedule 5\nset members 5\nset voters 3";
     let violation = protocol::run::<Holm>(schedule, Tracing::Off).unwrap().violation.unwrap();

@@ -144,8 +144,18 @@ impl<P: Protocol> Cluster<P> {
             events.extend(arriving.map(|(_, event)| event));
         }
 
+        // Each deferred event may cause a message to every member.
+        self.allow_pending_events(events.len() * self.machines.len());
         for event in events {
             self.schedule(self.now, event);
+        }
+    }
+
+    /// Raises the limit on pending events by `count`, for events that a fault causes. They are no
+    /// sign that messages multiply.
+    fn allow_pending_events(&mut self, count: usize) {
+        if let Some(limit) = &mut self.options.pending_events_max {
+            *limit += count;
         }
     }
 
@@ -189,6 +199,7 @@ impl<P: Protocol> Cluster<P> {
     fn repeat(&mut self, times: u64, period: u64, action: &Action) {
         for number in 0..times.min(REPEATS_MAX) {
             let time = self.now + number * period;
+            self.allow_pending_events(1);
             self.schedule(time, Event::Begin(action.clone()));
         }
     }
