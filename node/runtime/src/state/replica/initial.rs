@@ -18,8 +18,12 @@ use std::sync::Arc;
 
 impl<S: StateMachine> Replica<S> {
     /// Returns what members compare before they share a log: the name of the state machine, and the
-    /// hash of its state, unless that is in a used database.
+    /// hash of its state, unless that is in a used database. Also removes the temporary files of the
+    /// previous run.
     pub(crate) fn identify(&mut self, disk: &Arc<dyn Disk>) -> Result<Identity, ReplicaError> {
+        // A member with a state in memory may have them too, from an interrupted download.
+        remove_leftovers(&**disk).map_err(storage_error)?;
+
         let mut identity = Identity { machine: self.machine_name(), ..Identity::default() };
         if !identity.machine.is_database {
             identity.initial = Some(self.hash_initial());
@@ -31,7 +35,6 @@ impl<S: StateMachine> Replica<S> {
             && !disk.list().map_err(storage_error)?.iter().any(|name| name == LOADING_MARKER)
             && database.0.receipts().map_err(ReplicaError::database("receipts"))?.is_empty()
         {
-            remove_leftovers(&**disk).map_err(storage_error)?;
             database.0.set_state_version(0);
 
             let mut hasher = StateHasher::new(Arc::default());

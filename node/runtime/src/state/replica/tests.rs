@@ -242,3 +242,12 @@ fn a_large_store_is_not_kept_in_memory_and_has_the_same_bytes() {
     later.write(&mut written).unwrap();
     assert!(written == kept);
 }
+
+#[test]
+fn state_in_memory_starts_without_the_file_of_an_interrupted_download() {
+    let disk = holm_wal::SimDisk::new(1, holm_wal::SimDisk::inline_runner()).attach();
+    disk.create_to_fill("spool-0000000000000001.tmp", 256).unwrap();
+
+    sum_replica(0).identify(&disk).unwrap();
+    assert_eq!(disk.list().unwrap(), [""; 0]);
+}
