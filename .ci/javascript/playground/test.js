@@ -97,10 +97,10 @@ test("a seed gives the native trace, also if it ends in a panic", async () => {
   await assertSameTrace("--seed 7");
 
   assert.match(
-    await open({ seed: "54", mutation: "AckByIndex", checkers: "guarantees" }),
+    await open({ seed: "103", mutation: "AckByIndex", checkers: "guarantees" }),
     /own assertions/,
   );
-  await assertSameTrace("--seed 54 --mutation AckByIndex --guarantees-only");
+  await assertSameTrace("--seed 103 --mutation AckByIndex --guarantees-only");
 });
 
 test("a search finds the native schedule, which can be edited and shared", async () => {
@@ -135,7 +135,7 @@ test("a search shows its progress, and can be stopped", async () => {
 
 test("a line that does not run as written is pointed out", async () => {
   const lesson = readFileSync("sim/lessons/single-vote.schedule", "utf8");
-  assert.match(await open({ schedule: `${lesson}at 0s remove-leader` }), /line 9: .* no leader/);
+  assert.match(await open({ schedule: `${lesson}at 0s remove-leader` }), /line 11: .* no leader/);
 
   // An older file skips such a line, and passes.
   const older = `${readFileSync("sim/tests/schedules/core.schedule", "utf8")}at 0s remove-leader`;
