@@ -18,8 +18,8 @@ use std::sync::Arc;
 
 impl<S: StateMachine> Replica<S> {
     /// Returns what members compare before they share a log: the name of the state machine, and the
-    /// hash of its state, unless that is in a used database. Also removes the temporary files of the
-    /// previous run.
+    /// hash of its state, unless that is in a used database. Also removes the temporary files of
+    /// the previous run.
     pub(crate) fn identify(&mut self, disk: &Arc<dyn Disk>) -> Result<Identity, ReplicaError> {
         // A member with a state in memory may have them too, from an interrupted download.
         remove_leftovers(&**disk).map_err(storage_error)?;
