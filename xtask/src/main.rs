@@ -122,15 +122,19 @@ enum Task {
         #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
         arguments: Vec<OsString>,
     },
-    /// Run a mixed load on real processes that are randomly killed, and check that every key's
-    /// history is linearizable (otherwise exit code 1, and the operation that can't be explained).
+    /// Run a mixed load on real processes that are killed, frozen and partitioned. Holm's checker
+    /// and porcupine-rs must both find the history linearizable (otherwise exit code 1, and the
+    /// history stays in `failures`).
     Load {
         /// The duration.
         #[arg(long, default_value_t = 10.0)]
         minutes: f64,
-        /// The seed for operations and kills; random by default.
+        /// The seed for operations and faults; random by default.
         #[arg(long)]
         seed: Option<u64>,
+        /// The build: `dev` compiles sooner and checks invariants, but runs fewer operations.
+        #[arg(long, default_value = "release", value_parser = ["release", "dev"])]
+        profile: String,
     },
     /// Compare the log with other logs (several minutes, and 4 GiB of disk).
     LogPeers {
@@ -174,7 +178,7 @@ fn main() -> ExitCode {
         Task::Compat(args) => compat::compat(&args),
         Task::Upgrades { seeds } => compat::upgrades(&seeds),
         Task::Cluster { arguments } => cluster(&arguments),
-        Task::Load { minutes, seed } => load(minutes, seed),
+        Task::Load { minutes, seed, profile } => load(minutes, seed, &profile),
         Task::LogPeers { quick, directory } => {
             log_peers(quick.then_some("--quick"), directory.as_deref())
         }
@@ -273,10 +277,22 @@ fn cluster(arguments: &[OsString]) -> Result<(), String> {
     run(command)
 }
 
-/// Runs the load test with random kills against the release binary.
-fn load(minutes: f64, seed: Option<u64>) -> Result<(), String> {
-    run(cargo(&["build", "--release", "-p", "holm"]))?;
-    let mut command = cargo(&["run", "--release", "-p", "holm-benches", "--example", "load", "--"]);
+/// Builds the server and the program around porcupine-rs, and runs the load test with them.
+fn load(minutes: f64, seed: Option<u64>, profile: &str) -> Result<(), String> {
+    let with_profile = |action| cargo(&[action, "--locked", "--profile", profile]);
+
+    let mut server = with_profile("build");
+    server.args(["-p", "holm"]);
+    run(server)?;
+
+    // The load test looks for both programs in its own target directory.
+    let mut porcupine = with_profile("build");
+    porcupine.args(["--manifest-path", PEERS, "-p", "holm-porcupine"]);
+    porcupine.arg("--target-dir").arg(target());
+    run(porcupine)?;
+
+    let mut command = with_profile("run");
+    command.args(["-p", "holm-benches", "--example", "load", "--"]);
     command.arg("--minutes").arg(minutes.to_string());
     if let Some(seed) = seed {
         command.arg("--seed").arg(seed.to_string());

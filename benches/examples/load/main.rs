@@ -1,29 +1,43 @@
-//! A mixed workload on real processes with random kills (`cargo xtask load`). Clients add, write,
-//! delete and read over HTTP at any member, while members are killed or paused. Afterwards each
-//! key's history must be linearizable; otherwise the program prints the offending operation and
-//! exits with code 1.
+//! A mixed workload on real processes with faults (`cargo xtask load`). Clients add, write, delete
+//! and read over HTTP at any member, while members are killed, frozen or partitioned. Afterwards
+//! Holm's checker and porcupine-rs must both find each key's history linearizable. Otherwise the
+//! program keeps the history and the members' logs in `failures`, and exits with code 1.
 
+mod checkers;
 mod clients;
+mod history;
 mod nemesis;
+mod network;
 mod verdict;
+mod workload;
 
 use clap::Parser;
-use clients::{Clients, Recording};
+use clients::Clients;
+use history::History;
 use holm::server::cluster::Cluster;
+use nemesis::{Nemesis, Target};
+use network::{MEMBERS, Network};
 use std::hash::{BuildHasher, RandomState};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
+use tempfile::TempDir;
+use tokio::runtime::Runtime;
+use tokio::signal::unix::{SignalKind, signal};
+use verdict::Verdict;
 
-const MEMBERS: usize = 3;
 /// The timeout for anything that must eventually happen. It is long so that a busy machine does not
 /// fail the test.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(300);
 /// Settings that make compaction and snapshots frequent.
 const SETTINGS: &str = "snapshot_entries = 2000\nidempotency_retention_s = 60";
 const REPORT_INTERVAL: Duration = Duration::from_secs(10);
+/// The directory that gets a subdirectory for each run. Only those of failed runs are kept.
+const FAILURES: &str = "failures";
+const HISTORY_FILE: &str = "history.jsonl";
 
-/// Mixed load over real processes with random kills, and a linearizability check
+/// Mixed load over real processes with faults, and two linearizability checkers
 #[derive(Parser)]
 struct Args {
     /// The duration
@@ -32,12 +46,15 @@ struct Args {
     /// The number of clients
     #[arg(long, default_value_t = 24)]
     clients: u64,
-    /// The seed for operations and kills; random by default
+    /// The seed for operations and faults; random by default
     #[arg(long)]
     seed: Option<u64>,
     /// The `holm` binary [default: beside this program]
     #[arg(long)]
     program: Option<PathBuf>,
+    /// The `holm-porcupine` binary [default: beside this program]
+    #[arg(long)]
+    porcupine: Option<PathBuf>,
 }
 
 fn minutes(text: &str) -> Result<f64, String> {
@@ -47,72 +64,166 @@ fn minutes(text: &str) -> Result<f64, String> {
     }
 }
 
-#[tokio::main]
-async fn main() -> ExitCode {
-    let args = Args::parse();
-    match run(&args).await {
-        Ok(code) => code,
+/// One run of the test.
+struct Test {
+    holm: PathBuf,
+    porcupine: PathBuf,
+    clients: u64,
+    duration: Duration,
+    seed: u64,
+    directory: TempDir,
+}
+
+fn main() -> ExitCode {
+    let test = match Test::new(Args::parse()) {
+        Ok(test) => test,
         Err(error) => {
             eprintln!("load: {error}");
-            ExitCode::FAILURE
+            return ExitCode::FAILURE;
         }
+    };
+
+    // After a signal, Holm's checker may still be searching, and is not worth waiting for.
+    let runtime = Runtime::new().expect("the system has threads");
+    let result = runtime.block_on(test.run_until_signal());
+    runtime.shutdown_background();
+
+    if let Err(error) = result {
+        println!("FAILED: {error}");
+        explain_files(&test.directory.keep());
+        return ExitCode::FAILURE;
+    }
+    println!("both checkers find every history linearizable");
+    ExitCode::SUCCESS
+}
+
+impl Test {
+    fn new(args: Args) -> Result<Self, String> {
+        let holm = find_program(args.program, "holm")?;
+        let porcupine = find_program(args.porcupine, "holm-porcupine")?;
+        let seed = args.seed.unwrap_or_else(random_seed);
+        let duration = Duration::from_secs_f64(args.minutes * 60.0);
+
+        let describe = |error| format!("cannot create a directory in {FAILURES}: {error}");
+        std::fs::create_dir_all(FAILURES).map_err(describe)?;
+        let directory = TempDir::with_prefix_in(format!("load-{seed}-"), FAILURES);
+        let directory = directory.map_err(describe)?;
+
+        Ok(Self { holm, porcupine, clients: args.clients, duration, seed, directory })
+    }
+
+    /// A frozen member would not notice that this process has ended. A signal therefore cancels the
+    /// run, which drops the cluster and so kills the members.
+    async fn run_until_signal(&self) -> Result<(), String> {
+        let listen = |kind| signal(kind).map_err(|error| format!("cannot handle signals: {error}"));
+        let mut interrupt = listen(SignalKind::interrupt())?;
+        let mut terminate = listen(SignalKind::terminate())?;
+        let mut hangup = listen(SignalKind::hangup())?;
+
+        tokio::select! {
+            result = self.run() => result,
+            _ = interrupt.recv() => Err("interrupted by SIGINT".into()),
+            _ = terminate.recv() => Err("interrupted by SIGTERM".into()),
+            _ = hangup.recv() => Err("interrupted by SIGHUP".into()),
+        }
+    }
+
+    async fn run(&self) -> Result<(), String> {
+        let Self { clients, duration, seed, .. } = self;
+        println!("{MEMBERS} members, {clients} clients, {} s, seed {seed}", duration.as_secs());
+
+        let file = self.directory.path().join(HISTORY_FILE);
+        let history = Arc::new(History::create(&file)?);
+        let nemesis = self.run_cluster(&history).await;
+
+        // The file is most needed after an error.
+        let keys = history.finish()?;
+        let nemesis = nemesis?;
+
+        let porcupine = checkers::porcupine(&self.porcupine, &file).await?;
+        let search = move || Verdict { holm: checkers::holm(&keys), porcupine, keys };
+        let verdict = tokio::task::spawn_blocking(search).await;
+        let verdict = verdict.map_err(|error| format!("Holm's checker panicked: {error}"))?;
+
+        print!("{verdict}");
+        verdict.check()?;
+        nemesis.check_coverage()
+    }
+
+    /// Starts a cluster, applies the load to it, and keeps the members' logs.
+    async fn run_cluster(&self, history: &Arc<History>) -> Result<Nemesis, String> {
+        let network =
+            Network::start().await.map_err(|error| format!("no proxy starts: {error}"))?;
+        let cluster = Cluster::start_with_plan(&self.holm, network.plan(SETTINGS), TIMEOUT).await;
+        let mut cluster = cluster.map_err(|error| error.to_string())?;
+
+        let result = self.apply_load(&mut cluster, &network, history).await;
+
+        for id in cluster.ids() {
+            let copy = self.directory.path().join(format!("member-{id}.log"));
+            if let Err(error) = std::fs::copy(cluster.log_of(id), copy) {
+                eprintln!("load: cannot keep the log of member {id}: {error}");
+            }
+        }
+        result
+    }
+
+    /// Runs the clients while faults are injected. Even the shortest run has each kind of fault.
+    async fn apply_load(
+        &self,
+        cluster: &mut Cluster,
+        network: &Network,
+        history: &Arc<History>,
+    ) -> Result<Nemesis, String> {
+        let start_time = Instant::now();
+        let mut random = Random::new(self.seed);
+        let endpoints = cluster.endpoints();
+        let clients = Clients::start(&endpoints, self.clients, Arc::clone(history), &mut random);
+
+        let mut nemesis = Nemesis::default();
+        let mut target = Target { cluster, network, history };
+        let mut last_report = Instant::now();
+        while start_time.elapsed() < self.duration || !nemesis.has_finished_a_round() {
+            nemesis.inject_fault(&mut target, &mut random).await?;
+            if clients.have_failed() {
+                break;
+            }
+
+            if last_report.elapsed() > REPORT_INTERVAL {
+                last_report = Instant::now();
+                eprintln!("{} s: {} events", start_time.elapsed().as_secs(), history.events());
+            }
+        }
+
+        clients.stop().await?;
+        let leader = cluster.leader(TIMEOUT).await;
+        leader.map_err(|error| format!("no leader after the last fault: {error}"))?;
+
+        println!("{nemesis}, in {} s", start_time.elapsed().as_secs());
+        Ok(nemesis)
     }
 }
 
-/// Runs clients against a cluster while faults are injected, then reports on the recorded
-/// operations.
-async fn run(args: &Args) -> Result<ExitCode, String> {
-    let program = args.program.clone().map_or_else(find_holm_binary, Ok)?;
-    let seed = args.seed.unwrap_or_else(random_seed);
-    let duration = Duration::from_secs_f64(args.minutes * 60.0);
-
-    let describe = |error: holm::server::cluster::ClusterError| error.to_string();
-    let mut cluster =
-        Cluster::start(&program, MEMBERS, SETTINGS, TIMEOUT).await.map_err(describe)?;
-    println!("{MEMBERS} members, {} clients, {} s, seed {seed}", args.clients, duration.as_secs());
-
-    let start_time = Instant::now();
-    let mut random = Random::new(seed);
-    let clients = Clients::start(&cluster.endpoints(), args.clients, &mut random);
-
-    let mut nemesis = nemesis::Nemesis::default();
-    let mut last_report = Instant::now();
-    while start_time.elapsed() < duration {
-        nemesis.inject_fault(&mut cluster, &mut random).await.map_err(describe)?;
-        clients.check()?;
-        if last_report.elapsed() > REPORT_INTERVAL {
-            last_report = Instant::now();
-            eprintln!("{} s: {nemesis}, {}", start_time.elapsed().as_secs(), clients.counts());
-        }
-    }
-
-    let recording = clients.stop().await?;
-    let leader = cluster.leader(TIMEOUT).await.map_err(describe);
-    leader.map_err(|error| format!("no leader after the last kill: {error}"))?;
-
-    println!("{nemesis}, in {} s", start_time.elapsed().as_secs());
-    Ok(report(&recording))
+/// Says how to examine the files of a failed run.
+fn explain_files(directory: &Path) {
+    let directory = directory.display();
+    println!("The run's files are in {directory}.");
+    println!("To list the events of the key load-N, and the faults:");
+    println!("  grep -nwE 'load-N|fault' {directory}/{HISTORY_FILE}");
+    println!("If porcupine has found violations, open the pages load-*.html there in a browser.");
 }
 
-fn report(recording: &Recording) -> ExitCode {
-    let verdict = verdict::check(recording);
-    println!("{verdict}");
-    if verdict.is_success() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
-}
-
-/// Finds the `holm` binary next to this program. Cargo puts examples into a subdirectory of the
-/// directory with the binaries.
-fn find_holm_binary() -> Result<PathBuf, String> {
+/// Returns the `chosen` program, or else the one called `name` next to this program. Cargo puts
+/// examples into a subdirectory of the directory with the binaries.
+fn find_program(chosen: Option<PathBuf>, name: &str) -> Result<PathBuf, String> {
     let own_path =
         std::env::current_exe().map_err(|error| format!("cannot locate this program: {error}"))?;
-    let directory = own_path.parent().and_then(|directory| directory.parent());
-    let program = directory.map(|directory| directory.join("holm"));
+    let program = chosen.unwrap_or_else(|| own_path.with_file_name("..").join(name));
 
-    program.filter(|program| program.exists()).ok_or_else(|| {
-        "no `holm` binary next to this program; build it (cargo build --release -p holm), or pass \
-         --program"
-            .into()
-    })
+    if !program.exists() {
+        return Err(format!("{} does not exist; `cargo xtask load` builds it", program.display()));
+    }
+    Ok(program)
 }
 
 /// Generates a random seed of 32 bits, which is short enough to type.
