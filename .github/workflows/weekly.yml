@@ -22,6 +22,13 @@ jobs:
       # Ubuntu denies user namespaces by default, and some tests need them.
       - run: sudo sysctl kernel.apparmor_restrict_unprivileged_userns=0
       - run: .ci/full
+      # A seed does not reproduce a failure of the load test, so its history is the only evidence.
+      - uses: actions/upload-artifact@v4
+        if: failure()
+        with:
+          name: failures
+          path: failures
+          if-no-files-found: ignore
 
   long-tests:
     strategy:
