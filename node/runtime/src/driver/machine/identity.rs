@@ -61,6 +61,9 @@ pub(crate) struct IdentityCheck {
     /// Whether `own` differs from the record on disk.
     needs_save: bool,
     has_recorded_founder: bool,
+    /// The initial state in the record on disk, which a restart trusts once the database is in use.
+    recorded_initial: Option<Contents>,
+    has_corrected_record: bool,
     /// Whether the storage had neither a record of this program nor any history at the start.
     is_unclaimed: bool,
 }
@@ -107,6 +110,9 @@ impl IdentityCheck {
             needs_save = machine != own.machine;
             own.initial = initial;
             own.is_established = true;
+        } else if own.machine.is_database && given.is_none() {
+            // The process has ended between the database's first entry and the next record.
+            own.initial = initial;
         }
 
         let mut check = Self {
@@ -116,6 +122,8 @@ impl IdentityCheck {
             policy,
             needs_save,
             has_recorded_founder: false,
+            recorded_initial: initial,
+            has_corrected_record: false,
             is_unclaimed,
         };
         let Some(contents) = given else { return Ok((check, None)) };
@@ -256,6 +264,7 @@ impl IdentityCheck {
 
         if is_founder && !self.has_recorded_founder {
             self.has_recorded_founder = true;
+            self.recorded_initial = self.own.initial;
             cx.files.save(Update::Identity(self.own.clone()));
         }
         is_founder && !cx.files.is_saved(FILE)
@@ -326,21 +335,37 @@ impl IdentityCheck {
 
         let initial = reference.and_then(|identity| identity.initial);
         let comparison = contents.compare(initial);
-        applier.set_hold(match comparison {
+        let hold = match comparison {
             // If the comparison is inconclusive, fetch another member's database. Without a
             // reference, the leader runs an older build, which cannot supply one.
             Comparison::Unknown if reference.is_some() => Some(Hold::Lost),
             _ => self.hold_for(comparison).map_err(Stop::Refused)?,
-        });
+        };
+
+        self.own.initial = initial;
+        if self.is_correcting_record(cx) {
+            return Ok(false);
+        }
+        applier.set_hold(hold);
 
         // Save a copy of contents that may exist nowhere else.
         if comparison != Comparison::Same {
             applier.preserve(contents);
         }
 
-        self.own.initial = initial;
         self.unchecked = None;
         Ok(true)
+    }
+
+    /// Replaces a record that states another initial state than the cluster's, and returns `true`
+    /// until that is durable. A record that is right or states none needs no space on the disk.
+    fn is_correcting_record(&mut self, cx: &Context) -> bool {
+        if self.recorded_initial.is_some() && self.recorded_initial != self.own.initial {
+            self.recorded_initial = self.own.initial;
+            self.has_corrected_record = true;
+            cx.files.save(Update::Identity(self.own.clone()));
+        }
+        self.has_corrected_record && !cx.files.is_saved(FILE)
     }
 
     /// Keeps a copy of a database that the leader's snapshot replaces before it could be compared.
