@@ -25,6 +25,9 @@ type PendingJob = Box<dyn FnOnce() + Send>;
 /// is killed first.
 pub type Runner = Arc<dyn Fn(Box<dyn FnOnce() + Send>) + Send + Sync>;
 
+/// Receives the method and the file name of a call before the call takes effect, and may fail it.
+type CallHook = Arc<dyn Fn(&'static str, &str) -> io::Result<()> + Send + Sync>;
+
 /// Selects the syncs of a [`SimDisk`] that report success without making anything durable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Lie {
@@ -65,13 +68,17 @@ pub struct SimDisk {
     runner: Runner,
 }
 
+#[derive(Clone)]
 struct Handle {
     disk: SimDisk,
     generation: u64,
+    hook: Option<CallHook>,
 }
 
 struct SimFile {
     handle: Handle,
+    /// The name under which the file was opened.
+    name: String,
     inode: u64,
     len: u64,
 }
@@ -105,7 +112,19 @@ impl SimDisk {
     /// Returns a handle for a node. The handle works until the next power cut or kill.
     #[must_use]
     pub fn attach(&self) -> Arc<dyn Disk> {
-        Arc::new(Handle { disk: self.clone(), generation: self.device().generation })
+        Arc::new(Handle { disk: self.clone(), generation: self.device().generation, hook: None })
+    }
+
+    /// Like [`attach`](Self::attach), but each call of the handle and of its files first goes to
+    /// `hook`, with the method and the file name. If the hook fails, so does the call.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn attach_with(
+        &self,
+        hook: impl Fn(&'static str, &str) -> io::Result<()> + Send + Sync + 'static,
+    ) -> Arc<dyn Disk> {
+        let generation = self.device().generation;
+        Arc::new(Handle { disk: self.clone(), generation, hook: Some(Arc::new(hook)) })
     }
 
     /// Simulates a power failure. Each unsynced sector is randomly kept or lost, and a sector that
@@ -147,6 +166,21 @@ impl SimDisk {
         copy.inode_next = device.inode_next;
 
         Self { device: Arc::new(Mutex::new(copy)), runner: Self::inline_runner() }
+    }
+
+    /// Returns what a power cut with this `seed` would leave of the device now.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn after_power_cut(&self, seed: u64) -> Self {
+        let mut copy = self.device().copy_data(seed);
+        copy.power_cut();
+        Self { device: Arc::new(Mutex::new(copy)), runner: Self::inline_runner() }
+    }
+
+    /// Derives all further random choices from `seed`.
+    #[doc(hidden)]
+    pub fn reseed(&self, seed: u64) {
+        self.device().rng_state = seed;
     }
 
     /// Sets which syncs report success without making anything durable.
@@ -209,6 +243,13 @@ impl SimDisk {
     pub fn pending_faults(&self) -> [u32; 3] {
         let device = self.device();
         [device.failing_syncs, device.failing_reads, device.misdirected]
+    }
+
+    /// Returns whether the disk holds back its jobs.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_stalled(&self) -> bool {
+        self.device().stalled.is_some()
     }
 
     /// Returns whether the disk is stalled, has a limited capacity, or fails operations.
@@ -286,6 +327,17 @@ impl SimDisk {
 }
 
 impl Handle {
+    /// Begins a call of `method` on the file `name`, and locks the device. Each method of [`Disk`]
+    /// and [`File`] begins here, so the hook sees them all.
+    fn call(&self, method: &'static str, name: &str) -> io::Result<MutexGuard<'_, Device>> {
+        // The hook may use the device, so it runs without the lock.
+        if let Some(hook) = &self.hook {
+            drop(self.device()?);
+            hook(method, name)?;
+        }
+        self.device()
+    }
+
     /// Locks the device. Fails if a power cut or kill has invalidated this handle.
     fn device(&self) -> io::Result<MutexGuard<'_, Device>> {
         let device = self.disk.device();
@@ -295,9 +347,8 @@ impl Handle {
         Ok(device)
     }
 
-    fn file(&self, inode: u64, len: usize) -> Arc<dyn File> {
-        let handle = Self { disk: self.disk.clone(), generation: self.generation };
-        Arc::new(SimFile { handle, inode, len: len as u64 })
+    fn file(&self, name: &str, inode: u64, len: usize) -> Arc<dyn File> {
+        Arc::new(SimFile { handle: self.clone(), name: name.to_owned(), inode, len: len as u64 })
     }
 }
 
@@ -306,7 +357,7 @@ impl Disk for Handle {
     /// leaves an empty or half-length file behind, as a crash would.
     fn create(&self, name: &str, bytes: u64) -> io::Result<Arc<dyn File>> {
         probe::emit(|| Probe::DiskCall("create"));
-        let mut device = self.device()?;
+        let mut device = self.call("create", name)?;
         if device.names.contains_key(name) {
             return Err(io::ErrorKind::AlreadyExists.into());
         }
@@ -330,7 +381,7 @@ impl Disk for Handle {
         device.syncs += 1;
         device.written_bytes += bytes;
         let inode = device.add_file(name, len);
-        Ok(self.file(inode, len))
+        Ok(self.file(name, inode, len))
     }
 
     fn create_to_fill(&self, name: &str, bytes: u64) -> io::Result<Arc<dyn File>> {
@@ -345,14 +396,14 @@ impl Disk for Handle {
     }
 
     fn open(&self, name: &str) -> io::Result<Arc<dyn File>> {
-        let device = self.device()?;
+        let device = self.call("open", name)?;
         let inode = device.inode_of(name)?;
-        Ok(self.file(inode, device.inodes[&inode].bytes.len()))
+        Ok(self.file(name, inode, device.inodes[&inode].bytes.len()))
     }
 
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
         probe::emit(|| Probe::DiskCall("rename"));
-        let mut device = self.device()?;
+        let mut device = self.call("rename", from)?;
         let inode = device.inode_of(from)?;
         device.count_operation()?;
         device.change_names(NameChange::Rename(from.to_owned(), to.to_owned(), inode));
@@ -361,7 +412,7 @@ impl Disk for Handle {
 
     fn remove(&self, name: &str) -> io::Result<()> {
         probe::emit(|| Probe::DiskCall("remove"));
-        let mut device = self.device()?;
+        let mut device = self.call("remove", name)?;
         device.inode_of(name)?;
         device.count_operation()?;
         device.change_names(NameChange::Remove(name.to_owned()));
@@ -369,23 +420,29 @@ impl Disk for Handle {
     }
 
     fn list(&self) -> io::Result<Vec<String>> {
-        Ok(self.device()?.names.keys().cloned().collect())
+        Ok(self.call("list", "")?.names.keys().cloned().collect())
+    }
+
+    fn used_bytes(&self) -> io::Result<u64> {
+        let device = self.call("used_bytes", "")?;
+        Ok(device.names.values().map(|inode| device.inodes[inode].bytes.len() as u64).sum())
     }
 
     fn free_bytes(&self) -> Option<u64> {
-        let device = self.device().ok()?;
+        let device = self.call("free_bytes", "").ok()?;
         (device.capacity < u64::MAX).then(|| device.capacity.saturating_sub(device.used_bytes()))
     }
 
     fn sync_directory(&self) -> io::Result<()> {
         probe::emit(|| Probe::DiskCall("sync_directory"));
-        self.device()?.syncs += 1;
-        self.device()?.sync_directory()
+        let mut device = self.call("sync_directory", "")?;
+        device.syncs += 1;
+        device.sync_directory()
     }
 
     /// Passes the job to the simulator's runner, or holds the job back while the disk is stalled.
     fn run(&self, job: crate::disk::Job, done: JobCallback) {
-        let handle = Self { disk: self.disk.clone(), generation: self.generation };
+        let handle = self.clone();
         let job = Box::new(move || {
             // The jobs of a killed node never run.
             if handle.device().is_ok() {
@@ -402,6 +459,10 @@ impl Disk for Handle {
 }
 
 impl SimFile {
+    fn call(&self, method: &'static str) -> io::Result<MutexGuard<'_, Device>> {
+        self.handle.call(method, &self.name)
+    }
+
     /// Copies `len` bytes at `offset` out of the file, unless a read failure is injected.
     fn read_copy(&self, device: &mut Device, offset: u64, len: usize) -> io::Result<Vec<u8>> {
         if device.should_fail_read() {
@@ -422,7 +483,7 @@ impl File for SimFile {
 
     /// Writes to the simulated page cache. Fails if a reader may still hold the bytes.
     fn write(&self, offset: u64, slices: &[&[u8]]) -> io::Result<()> {
-        let mut device = self.handle.device()?;
+        let mut device = self.call("write")?;
         device.count_operation()?;
         let is_buffered = device.is_adversarial;
 
@@ -443,7 +504,7 @@ impl File for SimFile {
 
     /// Returns a copy, but write-protects the range while the copy is alive, like a mapped file.
     fn read(&self, offset: u64, len: usize) -> io::Result<Bytes> {
-        let mut device = self.handle.device()?;
+        let mut device = self.call("read")?;
         let bytes = self.read_copy(&mut device, offset, len)?;
 
         let inode = device.inodes.get_mut(&self.inode).ok_or_else(read_beyond_end_error)?;
@@ -457,14 +518,14 @@ impl File for SimFile {
     }
 
     fn copy_to(&self, offset: u64, buffer: &mut [u8]) -> io::Result<()> {
-        let mut device = self.handle.device()?;
+        let mut device = self.call("copy_to")?;
         buffer.copy_from_slice(&self.read_copy(&mut device, offset, buffer.len())?);
         Ok(())
     }
 
     /// Lifts the write protection of the file, unless a reader still holds bytes from it.
     fn reclaim(&self) -> bool {
-        let Ok(mut device) = self.handle.device() else { return false };
+        let Ok(mut device) = self.call("reclaim") else { return false };
         let Some(inode) = device.inodes.get_mut(&self.inode) else { return false };
 
         let is_unreferenced = Arc::strong_count(&inode.reader_token) == 1;
@@ -476,7 +537,7 @@ impl File for SimFile {
 
     /// On an adversarial disk, zeroes a random range of the file, as the trait permits.
     fn will_overwrite(&self) {
-        let Ok(mut device) = self.handle.device() else { return };
+        let Ok(mut device) = self.call("will_overwrite") else { return };
         if device.is_adversarial
             && let Ok(len @ 1..) = usize::try_from(self.len)
         {
@@ -492,7 +553,7 @@ impl File for SimFile {
 
     /// Passes the buffered writes to the simulated kernel, so that a kill no longer loses them.
     fn hand_over(&self) -> io::Result<()> {
-        if let Some(inode) = self.handle.device()?.inodes.get_mut(&self.inode) {
+        if let Some(inode) = self.call("hand_over")?.inodes.get_mut(&self.inode) {
             inode.buffered.clear();
         }
         Ok(())
@@ -500,12 +561,12 @@ impl File for SimFile {
 
     fn sync(&self) -> io::Result<()> {
         probe::emit(|| Probe::DiskCall("sync"));
-        self.handle.device()?.sync(self.inode)
+        self.call("sync")?.sync(self.inode)
     }
 
     /// Keeps only the writes that the simulated kernel has accepted, and so has space for.
     fn sync_and_evict(&self) -> io::Result<()> {
-        let mut device = self.handle.device()?;
+        let mut device = self.call("sync_and_evict")?;
         device.count_operation()?;
 
         if let Some(inode) = device.inodes.get_mut(&self.inode) {

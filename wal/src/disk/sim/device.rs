@@ -14,7 +14,7 @@ const TRANSIENT_STOP_ONE_IN: u64 = 4;
 
 /// The files of a simulated disk, their durable state, and the faults to inject.
 pub(super) struct Device {
-    rng_state: u64,
+    pub(super) rng_state: u64,
     pub(super) is_adversarial: bool,
     /// Counts power cuts and kills. A handle from an earlier generation is invalid.
     pub(super) generation: u64,
@@ -106,6 +106,19 @@ impl Device {
             last_changed: String::new(),
             has_stopped: false,
             tear_pattern: TearPattern::Anywhere,
+        }
+    }
+
+    /// Returns a device without faults that has the same durable and unsynced data.
+    pub(super) fn copy_data(&self, seed: u64) -> Self {
+        Self {
+            is_adversarial: self.is_adversarial,
+            inode_next: self.inode_next,
+            inodes: self.inodes.clone(),
+            names: self.names.clone(),
+            durable_names: self.durable_names.clone(),
+            name_changes: self.name_changes.clone(),
+            ..Self::new(seed)
         }
     }
 

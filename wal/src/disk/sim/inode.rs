@@ -12,7 +12,7 @@ pub(super) const DURABLE_VERSION: usize = 0;
 const VERSIONS_MAX: usize = 4;
 
 /// The contents of a file in the page cache, and the older contents that a crash can restore.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(super) struct Inode {
     pub(super) bytes: Vec<u8>,
     /// The offset and the previous bytes of each write that is still buffered in the process.
