@@ -53,6 +53,23 @@ impl AnySchedule {
         ))
     }
 
+    /// Generates a seed's short plan for the node simulator.
+    pub fn short(seed: u64) -> Self {
+        Self(Plan::Node(node_sim::schedule::Plan::short(seed)))
+    }
+
+    /// Returns the plan, if it is for the node simulator.
+    pub(crate) const fn as_node(&self) -> Option<&node_sim::schedule::Plan> {
+        match &self.0 {
+            Plan::Node(plan) => Some(plan),
+            _ => None,
+        }
+    }
+
+    pub(crate) const fn from_node(plan: node_sim::schedule::Plan) -> Self {
+        Self(Plan::Node(plan))
+    }
+
     /// Generates a seed's plan for the courier simulation.
     pub fn couriers(seed: u64) -> Self {
         Self(Plan::Couriers(courier_schedule::Plan::generate(seed)))

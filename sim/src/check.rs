@@ -207,8 +207,7 @@ fn check_repeatable<M: StateMachine>(
         "the first seed produced a different result when it was run again; `apply`, `snapshot` \
      or the command generator depends on external state"
             .to_owned();
-    let violation =
-        outcome.violation.unwrap_or(Violation { checker: "deterministic", says: message });
+    let violation = outcome.violation.unwrap_or_else(|| Violation::found("deterministic", message));
     Err(Failed::new(script, violation, subject))
 }
 

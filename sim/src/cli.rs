@@ -4,6 +4,7 @@ mod campaign;
 mod check;
 #[cfg(madsim)]
 mod couriers;
+mod enumerate;
 mod experiment;
 #[cfg(feature = "mutations")]
 mod mutants;
@@ -37,6 +38,9 @@ enum Command {
     /// Run new seeds of all simulators, and a search, for a given time; save a shrunk schedule for
     /// each failure, and exit with 1 if there is one.
     Campaign(campaign::Campaign),
+    /// Repeat a short run of the node simulator with a kill, a power cut and an error at each call
+    /// of a disk; save a schedule for each failure, and exit with 1 if there is one.
+    Enumerate(enumerate::Enumerate),
     /// Run a coverage-guided search for a failing schedule (core simulator only); exit with 1 if
     /// one is found.
     Search {
@@ -100,6 +104,10 @@ enum Command {
         /// Print the first failing seed of each mutation, and its violation.
         #[arg(long)]
         messages: bool,
+        /// Afterwards, let this many seeds of each mutation run past their violations, from the one
+        /// that has caught it. For `cargo xtask dead-checks`.
+        #[arg(long, value_name = "SEEDS", default_value_t = 0, conflicts_with = "guided")]
+        past_violations: u64,
         /// Switch off all checkers except trace validation, and count what it catches.
         #[arg(long)]
         specification_only: bool,
@@ -110,6 +118,7 @@ enum Command {
 enum World {
     Core,
     Node,
+    Short,
     Couriers,
 }
 
@@ -134,6 +143,7 @@ impl Cli {
             Command::Shared(command) => command.run(),
             Command::Check(check) => check.run(),
             Command::Campaign(campaign) => campaign.run(),
+            Command::Enumerate(enumerate) => enumerate.run(),
             Command::Search { seed, runs, jobs, out } => search::search(seed, runs, jobs, &out),
             #[cfg(madsim)]
             Command::Couriers { seeds } => couriers::sweep(seeds),
@@ -150,6 +160,7 @@ impl Cli {
                 guided,
                 shrink,
                 messages,
+                past_violations,
                 specification_only,
             } => {
                 if specification_only {
@@ -165,7 +176,7 @@ impl Cli {
 
                 let columns = mutants::Columns { shrink, messages };
                 let control_seeds = control_seeds.unwrap_or(seeds);
-                let budget = mutants::Budget { seeds, starts, control_seeds };
+                let budget = mutants::Budget { seeds, starts, control_seeds, past_violations };
                 let known_seeds = match known_seeds {
                     Some(path) => mutants::KnownSeeds::read(&path)?,
                     None => mutants::KnownSeeds::default(),

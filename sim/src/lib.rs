@@ -37,6 +37,7 @@ mod any_schedule;
 mod check;
 mod compat;
 pub mod core_sim;
+mod enumeration;
 #[cfg(feature = "cli")]
 pub mod experiment;
 #[cfg(all(feature = "cli", any(test, feature = "fuzzing")))]
@@ -52,6 +53,8 @@ pub use any_schedule::AnySchedule;
 pub use check::{Checked, Client, Failed, Sweep, Workload, check, replay};
 #[doc(hidden)]
 pub use compat::root::*;
+#[doc(hidden)]
+pub use enumeration::Enumeration;
 #[cfg(all(feature = "cli", any(test, feature = "fuzzing")))]
 #[doc(hidden)]
 pub use fuzz::fuzz_files;

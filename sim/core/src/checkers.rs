@@ -19,6 +19,8 @@ pub mod log_model;
 pub mod machine;
 pub mod membership;
 pub mod protocol;
+#[doc(hidden)]
+pub mod reached;
 pub mod reads;
 pub mod replication;
 
@@ -58,7 +60,8 @@ pub fn is_off(checker: &str) -> bool {
     }
 
     let is_specification_only = cfg!(feature = "mutations") && SPECIFICATION_ONLY.get().is_some();
-    (is_specification_only && checker != SPECIFICATION)
+    reached::continues()
+        || (is_specification_only && checker != SPECIFICATION)
         || (GUARANTEES_ONLY.load(Ordering::Relaxed) && !GUARANTEES.contains(&checker))
 }
 
@@ -70,11 +73,15 @@ pub type Check = Result<(), Violation>;
 ///
 /// # Errors
 /// Fails if the condition does not hold.
+#[track_caller]
 pub fn ensure(holds: Holds, checker: &'static str, describe: impl FnOnce() -> String) -> Check {
     match holds {
         Holds::Yes => Ok(()),
-        Holds::No if is_off(checker) => Ok(()),
-        Holds::No => Err(Violation { checker, says: describe() }),
+        Holds::No if is_off(checker) => {
+            reached::record();
+            Ok(())
+        }
+        Holds::No => Err(Violation::found(checker, describe())),
     }
 }
 

@@ -438,7 +438,7 @@ impl Simulation {
         let has_committed = self.checkers.committed.last().0 >= 2;
         if self.violation.is_none() && !has_committed && !self.is_beyond_witness_limit() {
             let message = "nothing was committed in the whole run".to_owned();
-            self.record_violation(Violation { checker: "progress", says: message });
+            self.record_violation(Violation::found("progress", message));
         }
     }
 

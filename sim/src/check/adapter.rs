@@ -123,7 +123,7 @@ impl<M: StateMachine> Guest for EmbeddedMachine<M> {
         result.map_err(|message| {
             let says =
                 format!("{message}; the last command was {}", describe::<M::Command>(command));
-            Violation { checker: "invariant", says }
+            Violation::found("invariant", says)
         })?;
 
         encode(&reply, "a reply")
@@ -254,26 +254,23 @@ impl<M: StateMachine> GuestClients for Clients<M> {
 }
 
 fn client_violation(client: u64, message: &str) -> Violation {
-    Violation { checker: "client", says: format!("client {client}: {message}") }
+    Violation::found("client", format!("client {client}: {message}"))
 }
 
 pub(crate) fn encode<T: Serialize>(value: &T, description: &str) -> Result<Bytes, Violation> {
-    postcard::to_stdvec(value).map(Bytes::from).map_err(|error| Violation {
-        checker: "encoding",
-        says: format!(
-            "{description} can't be encoded with postcard ({error}); fix its `Serialize`"
-        ),
+    postcard::to_stdvec(value).map(Bytes::from).map_err(|error| {
+        Violation::found(
+            "encoding",
+            format!("{description} can't be encoded with postcard ({error}); fix its `Serialize`"),
+        )
     })
 }
 
 pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8], description: &str) -> Result<T, Violation> {
-    postcard::from_bytes(bytes).map_err(|error| Violation {
-        checker: "encoding",
-        says: format!(
+    postcard::from_bytes(bytes).map_err(|error| Violation::found("encoding", format!(
             "{description} can't be decoded from its own {} bytes ({error}); fix its `Deserialize`",
             bytes.len()
-        ),
-    })
+        )))
 }
 
 /// Decodes a value and formats it like `Debug`, truncated if it is long.

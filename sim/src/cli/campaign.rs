@@ -4,11 +4,13 @@ use super::CommandResult;
 use super::search::SEED_SPACING;
 use clap::Args;
 use holm_sim::core_sim::search::Search;
-use holm_sim::{AnySchedule, Mode, Outcome, Shrunk, Tracing};
+use holm_sim::{AnySchedule, Enumeration, Mode, Outcome, Shrunk, Tracing};
 use holm_sim_core::cli::provenance;
 use holm_sim_core::cli::{parse_jobs, parse_seed, print, save_schedule, silence_panics};
 use holm_sim_core::common::schedule::file::ScheduleFile;
+use std::collections::VecDeque;
 use std::hash::{BuildHasher, RandomState};
+use std::iter::Take;
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::sync::Mutex;
@@ -16,6 +18,9 @@ use std::time::{Duration, Instant};
 
 /// Random first seeds lie below this, so that they are short and exact in JSON.
 const RANDOM_SEEDS_END: u64 = 1_000_000_000_000;
+
+/// About one fault for each kind of call. Another seed then varies more than further faults would.
+const FAULTS_PER_SEED: usize = 250;
 
 #[derive(Args)]
 pub(super) struct Campaign {
@@ -36,20 +41,34 @@ pub(super) struct Campaign {
     tries: u64,
 }
 
-/// A simulator or the search, and what the campaign has spent on it.
+/// A simulator, the enumeration or the search, and what the campaign has spent on it.
 #[derive(Clone, Copy)]
 struct Part {
     name: &'static str,
     percent: u32,
-    /// Generates the plan of a seed. The search has none.
-    generate: Option<fn(u64) -> AnySchedule>,
+    source: Source,
     runs: u64,
     time: Duration,
 }
 
+/// Where the plans of a part come from.
+#[derive(Clone, Copy)]
+enum Source {
+    /// Generates the plan of a seed.
+    Seeds(fn(u64) -> AnySchedule),
+    Search,
+    Enumeration,
+}
+
+/// Takes turns among the procedures, each with a sample of one seed's faults at a time.
+struct Enumerations {
+    /// The next seed of each procedure, and the remaining faults of its previous seed.
+    turns: VecDeque<(u64, Option<Take<Enumeration>>)>,
+}
+
 /// A failing run.
 struct Failure {
-    /// The part and the seed, or the number of the run in a search.
+    /// The part and the seed, or else the number of the run.
     name: String,
     plan: AnySchedule,
 }
@@ -69,10 +88,12 @@ impl Campaign {
             jobs.into_iter().flat_map(|job| job.join().expect("runs catch their panics")).collect()
         });
 
-        for Part { name, generate, runs, time, .. } in parts.into_inner().expect("no job panics") {
+        for Part { name, source, runs, time, .. } in parts.into_inner().expect("no job panics") {
             let end = first_seed.wrapping_add(runs);
-            let seeds =
-                generate.map(|_| format!(", seeds {first_seed}..{end}")).unwrap_or_default();
+            let seeds = match source {
+                Source::Seeds(_) => format!(", seeds {first_seed}..{end}"),
+                Source::Search | Source::Enumeration => String::new(),
+            };
             print(&format!("{name}: {runs} runs in {} s{seeds}\n", time.as_secs()))?;
         }
 
@@ -86,19 +107,26 @@ impl Campaign {
     /// Until the time is over, runs the part that is furthest below its share.
     fn run_job(&self, job: u64, first_seed: u64, parts: &Mutex<Vec<Part>>) -> Vec<Failure> {
         let lock = || parts.lock().expect("no job panics");
-        let mut search = Search::new(first_seed % RANDOM_SEEDS_END + job * SEED_SPACING);
+        let own_seed = first_seed % RANDOM_SEEDS_END + job * SEED_SPACING;
+        let mut search = Search::new(own_seed);
+        let mut enumerations = Enumerations::new(own_seed);
         let mut failures = Vec::new();
 
         // Each part runs at least once.
         let job_started_at = Instant::now();
         while job_started_at.elapsed() < self.time || lock().iter().any(|part| part.runs == 0) {
-            let (position, Part { name, generate, runs, .. }) = begin_run(&mut lock());
+            let (position, Part { name, source, runs, .. }) = begin_run(&mut lock());
             let started_at = Instant::now();
 
-            let number = if generate.is_some() { first_seed.wrapping_add(runs) } else { runs };
-            let (plan, outcome) = match generate.map(|generate| generate(number)) {
-                Some(plan) => (plan.clone(), run(plan)),
-                None => AnySchedule::search(&mut search),
+            let mut number = runs;
+            let (plan, outcome) = match source {
+                Source::Seeds(generate) => {
+                    number = first_seed.wrapping_add(runs);
+                    let plan = generate(number);
+                    (plan.clone(), run(plan))
+                }
+                Source::Search => AnySchedule::search(&mut search),
+                Source::Enumeration => enumerations.run_next(),
             };
             lock()[position].time += started_at.elapsed();
 
@@ -123,20 +151,47 @@ impl Campaign {
     }
 }
 
+impl Enumerations {
+    fn new(first_seed: u64) -> Self {
+        let seeds = first_seed..first_seed + Enumeration::PROCEDURES;
+        Self { turns: seeds.map(|seed| (seed, None)).collect() }
+    }
+
+    /// Runs the next fault of the next procedure, or else the run that numbers a new seed's calls.
+    fn run_next(&mut self) -> (AnySchedule, Outcome) {
+        self.turns.rotate_left(1);
+        let (seed, faults) = &mut self.turns[0];
+        if let Some(plan) = faults.as_mut().and_then(Iterator::next) {
+            return (plan.clone(), run(plan));
+        }
+
+        let (_, plan) = Enumeration::procedure(*seed);
+        let outcome = plan.run(Tracing::Kept).expect("only a build with nodes has this part");
+        *seed += Enumeration::PROCEDURES;
+        *faults = match outcome.violation {
+            None => Some(Enumeration::new(&plan, &outcome).take(FAULTS_PER_SEED)),
+            Some(_) => None,
+        };
+        (plan, outcome)
+    }
+}
+
 /// Lists the parts that this build can run.
 fn parts() -> Vec<Part> {
     let part =
-        |name, percent, generate| Part { name, percent, generate, runs: 0, time: Duration::ZERO };
-    let core: fn(u64) -> AnySchedule = |seed| AnySchedule::core(seed, Mode::Within);
+        |name, percent, source| Part { name, percent, source, runs: 0, time: Duration::ZERO };
+    let core = Source::Seeds(|seed| AnySchedule::core(seed, Mode::Within));
 
     if !cfg!(madsim) {
-        return vec![part("core", 80, Some(core)), part("search", 20, None)];
+        return vec![part("core", 80, core), part("search", 20, Source::Search)];
     }
     vec![
-        part("node", 55, Some(|seed| AnySchedule::node(seed, Mode::Within))),
-        part("core", 20, Some(core)),
-        part("couriers", 5, Some(AnySchedule::couriers)),
-        part("search", 20, None),
+        part("node", 35, Source::Seeds(|seed| AnySchedule::node(seed, Mode::Within))),
+        part("short", 20, Source::Seeds(AnySchedule::short)),
+        part("enumeration", 20, Source::Enumeration),
+        part("core", 12, core),
+        part("couriers", 3, Source::Seeds(AnySchedule::couriers)),
+        part("search", 10, Source::Search),
     ]
 }
 

@@ -10,7 +10,7 @@ mod known_seeds;
 
 use super::{CommandResult, World};
 use holm_sim::checkers::describe::find_debug_output;
-use holm_sim::checkers::{SPECIFICATION, SPECIFICATION_ONLY};
+use holm_sim::checkers::{SPECIFICATION, SPECIFICATION_ONLY, reached};
 use holm_sim::core_sim::search::Search;
 use holm_sim::core_sim::{Mode, Tracing};
 use holm_sim::{AnySchedule, Outcome, Violation};
@@ -54,6 +54,8 @@ pub(super) struct Budget {
     pub(super) starts: u64,
     /// The number of seeds that must pass without a mutation.
     pub(super) control_seeds: u64,
+    /// The number of seeds that afterwards run past their violations.
+    pub(super) past_violations: u64,
 }
 
 impl Budget {
@@ -158,6 +160,7 @@ pub(super) fn print_table(
     let (sender, results) = mpsc::channel();
     let mut missed = 0;
     let mut problems = Vec::new();
+    let mut catches = Vec::new();
     std::thread::scope(|scope| {
         for _ in 0..THREADS {
             let sender = sender.clone();
@@ -179,6 +182,7 @@ pub(super) fn print_table(
         drop(sender);
         for (bug, result) in results {
             print_row(bug, &result, budget.of(bug), columns);
+            catches.extend(result.messages.first().map(|(seed, _)| (bug, *seed)));
 
             // The control case must never fail, and a mutation must be caught by every search.
             if !bug.is_none() && (result.seeds.len() as u64) < starts {
@@ -193,6 +197,8 @@ pub(super) fn print_table(
         }
     });
 
+    run_past_violations(&catches, budget.past_violations);
+
     // Trace validation alone is not expected to catch every mutation, so misses are only counted.
     if SPECIFICATION_ONLY.get().is_some() {
         let total = bugs.iter().filter(|bug| !bug.is_none()).count();
@@ -201,6 +207,26 @@ pub(super) fn print_table(
         problems.push(format!("a mutation was not caught within {seeds} seeds"));
     }
     if problems.is_empty() { Ok(ExitCode::SUCCESS) } else { Err(problems.join("\n")) }
+}
+
+/// Runs `seeds` seeds of each mutation, from the one that has caught it, without ending a run at a
+/// violation. A check is otherwise never reached if another one always fails first.
+fn run_past_violations(catches: &[(Mutant, u64)], seeds: u64) {
+    reached::CONTINUES.store(true, Ordering::Relaxed);
+
+    let next_index = AtomicUsize::new(0);
+    let job = || {
+        while let Some((bug, first)) = catches.get(next_index.fetch_add(1, Ordering::Relaxed)) {
+            for seed in *first..first + seeds {
+                bug.run(seed);
+            }
+        }
+    };
+    std::thread::scope(|scope| {
+        for _ in 0..THREADS {
+            scope.spawn(job);
+        }
+    });
 }
 
 /// Prints the table row of one mutation, or of the control case without a mutation.
@@ -281,6 +307,8 @@ enum Mutant {
     Core(Mutation),
     #[cfg(madsim)]
     OfNode(holm_sim::node_sim::Bug),
+    #[cfg(madsim)]
+    InShortRuns(holm_sim::node_sim::Bug),
 }
 
 /// Lists the mutations to test in a simulator, preceded by the control case `Mutant::None`.
@@ -288,7 +316,7 @@ fn all(world: World, scope: Scope) -> Result<Vec<Mutant>, String> {
     let mut all = vec![Mutant::None(world)];
     match world {
         World::Core => all.extend(Mutation::all().map(Mutant::Core)),
-        World::Node | World::Couriers => all.extend(node_mutants(world, scope)?),
+        World::Node | World::Short | World::Couriers => all.extend(node_mutants(world, scope)?),
     }
     Ok(all)
 }
@@ -311,8 +339,13 @@ fn node_mutants(world: World, scope: Scope) -> Result<Vec<Mutant>, String> {
         all.extend(holm_sim_core::mutations::NEED_TRANSPORT.map(OfNode::Core));
     }
 
-    all.retain(|bug| world == World::Node || bug.needs_couriers());
-    Ok(all.into_iter().map(Mutant::OfNode).collect())
+    all.retain(|bug| match world {
+        World::Couriers => bug.needs_couriers(),
+        World::Short => !bug.needs_couriers(),
+        _ => true,
+    });
+    let mutant = if world == World::Short { Mutant::InShortRuns } else { Mutant::OfNode };
+    Ok(all.into_iter().map(mutant).collect())
 }
 
 #[cfg(not(madsim))]
@@ -352,7 +385,7 @@ impl Mutant {
             Self::None(_) => ("(none)".to_owned(), ""),
             Self::Core(bug) => (bug.name(), bug.component()),
             #[cfg(madsim)]
-            Self::OfNode(bug) => node_mutation_name(bug),
+            Self::OfNode(bug) | Self::InShortRuns(bug) => node_mutation_name(bug),
         }
     }
 
@@ -396,6 +429,12 @@ impl Mutant {
             Self::OfNode(bug) => {
                 let (report, reached) = bug.run(seed);
                 return (report.violation, reached);
+            }
+            #[cfg(madsim)]
+            Self::InShortRuns(bug) => bug.run_short(seed),
+            #[cfg(madsim)]
+            Self::None(World::Short) => {
+                (AnySchedule::short(seed).run(Tracing::Off).expect("this build runs nodes"), 0)
             }
             #[cfg(madsim)]
             Self::None(World::Node) => {

@@ -32,8 +32,9 @@ const OWN_OPTIONS: &[&str] = &[
     ArgGroup::new("subject").args(["black_box", "command"]).conflicts_with_all(OWN_OPTIONS)
 ))]
 pub(super) struct AnySimulator {
-    /// The simulator: `core` (Raft core and log, fast), `node` (the whole node) or `couriers` (two
-    /// clusters that exchange files). The last two require `cargo sim`.
+    /// The simulator: `core` (Raft core and log, fast), `node` (the whole node), `short` (the same, in
+    /// short runs with one feature each) or `couriers` (two clusters that exchange files). All but
+    /// the first require `cargo sim`.
     #[arg(long, value_enum, default_value_t = World::DEFAULT)]
     world: World,
     #[command(flatten)]
@@ -121,6 +122,12 @@ impl Simulator for AnySimulator {
             );
         }
 
+        if self.world == World::Short && customizes_runs {
+            return Err("each seed of a short run has its own cluster and faults; omit \
+                --beyond-drift, --beyond-disks, --witness and --topology"
+                .to_owned());
+        }
+
         if self.beyond_disks && self.world == World::Core {
             return Err(
                 "--beyond-disks requires the node simulator; run it with `cargo sim`".to_owned()
@@ -155,6 +162,7 @@ impl Simulator for AnySimulator {
             World::Core => AnySchedule::core(seed, mode),
             World::Node if self.options.witness => AnySchedule::node_with_witness(seed, mode),
             World::Node => AnySchedule::node(seed, mode),
+            World::Short => AnySchedule::short(seed),
             World::Couriers => AnySchedule::couriers(seed),
         }
     }
@@ -208,7 +216,7 @@ impl Simulator for AnySimulator {
     }
 
     fn is_restricted(&self) -> bool {
-        self.options.witness || self.world == World::Couriers
+        self.options.witness || matches!(self.world, World::Short | World::Couriers)
     }
 
     #[cfg(madsim)]

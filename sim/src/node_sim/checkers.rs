@@ -1,5 +1,6 @@
 //! The checkers of what members do. Each workload checks the responses to its own clients.
 
+pub(crate) mod application;
 pub(crate) mod blocking;
 pub(crate) mod committed_log;
 pub(crate) mod confirmations;
@@ -9,6 +10,7 @@ pub(crate) mod hold_time;
 pub(crate) mod initial_version;
 pub(crate) mod log_time;
 pub(crate) mod outcomes;
+pub(crate) mod power_cuts;
 pub(crate) mod protocol;
 pub(crate) mod reachability;
 pub(crate) mod relay_sessions;

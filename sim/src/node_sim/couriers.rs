@@ -210,7 +210,7 @@ async fn run_step(step: impl Future<Output = Check>, faults_end: Instant) -> Che
     let limit = faults_end.saturating_duration_since(Instant::now()) + STEP_TIMEOUT;
     timeout(limit, step).await.unwrap_or_else(|_| {
         let says = format!("a cluster does not respond for {STEP_TIMEOUT:?} after the faults");
-        Err(Violation { checker: "liveness", says })
+        Err(Violation::found("liveness", says))
     })
 }
 

@@ -5,11 +5,13 @@
 mod crash_points;
 mod data_loss;
 mod exactness;
+mod failing_calls;
 mod joining;
 mod links;
 mod machines;
 mod operators;
 pub(crate) mod outages;
+mod retries;
 mod split;
 mod state_machines;
 mod upgrades;

@@ -36,6 +36,13 @@ impl Bug {
         }
     }
 
+    /// Like [`run`](Self::run), for a seed's short plan.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn run_short(self, seed: u64) -> (Outcome, u64) {
+        self.run_plan(Plan::short(seed), Tracing::Off)
+    }
+
     /// Returns whether [`run`](Self::run) uses the courier simulation.
     #[must_use]
     pub fn needs_couriers(self) -> bool {

@@ -19,7 +19,7 @@ use crate::node_sim::context::findings::{
 use crate::node_sim::context::{RunState, conditions, configurations, findings, wait_until};
 use crate::node_sim::faults::Nemesis;
 use crate::node_sim::scenarios::{
-    address_change, as_new, divergence, idle_expiry, site_failures, slow_disks, stability,
+    address_change, as_new, divergence, idle_expiry, priorities, site_failures, slow_disks,
     steady_state,
 };
 use crate::node_sim::schedule::{Plan, Scenario, Settings, streams};
@@ -54,6 +54,9 @@ const LOOKUP_MILLIS: [u64; 4] = [0, 0, 1_500, 5_000];
 /// The number of readers in the watch workload.
 const MIRRORS: u64 = 2;
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+/// The comparison with a restart takes nearly as long as the faults, so only some seeds have it.
+const SEEDS_PER_COMPARISON: u64 = 4;
 
 /// The longest tick with which the idle expiry scenario runs.
 const IDLE_EXPIRY_TICK_MICROS_MAX: u64 = 10_000;
@@ -226,7 +229,7 @@ async fn run_phases(
     spawn_local(nemesis.clone().monitor_state_machines());
     spawn_local(nemesis.clone().upgrade_outdated_members());
     let copies = spawn_local(nemesis.clone().monitor_copies());
-    nemesis.run().await;
+    nemesis.run_with_call_fault().await;
     older_builds::upgrade_all(members);
 
     trace_event(|| TraceEvent::Phase { phase: "liveness" });
@@ -240,10 +243,16 @@ async fn run_phases(
     claims::clear();
 
     // The remaining checks inject faults of their own.
-    if nemesis.plan.settings.exact {
+    let settings = &nemesis.plan.settings;
+    if settings.exact || settings.mode != Mode::Within {
         return;
     }
-    if nemesis.plan.settings.mode == Mode::Within {
+    if settings.short {
+        return as_new::check_leftovers(&nemesis).await;
+    }
+
+    priorities::wait_for_preferred_leader(&nemesis.plan, members).await;
+    if Random::new(settings.seed, streams::CLOSING_COMPARISON).one_in(SEEDS_PER_COMPARISON) {
         as_new::check(&nemesis).await;
     }
     run_closing_scenarios(&nemesis).await;
@@ -309,9 +318,7 @@ async fn wait_for_clients(clients: &[(u64, JoinHandle<()>)], timeout: Duration) 
 /// Runs the scenarios that end a run, which the seed selects.
 async fn run_closing_scenarios(nemesis: &Nemesis) {
     let Nemesis { plan, members, .. } = nemesis;
-    // Selects one in `period` seeds, of the runs that stay within the fault model.
-    let is_selected =
-        |period, phase| plan.settings.mode == Mode::Within && plan.settings.seed % period == phase;
+    let is_selected = |period, phase| plan.settings.seed % period == phase;
     check_disks(plan, members);
 
     // The scenarios' bounds assume ticks of the usual length.
@@ -320,11 +327,7 @@ async fn run_closing_scenarios(nemesis: &Nemesis) {
     }
 
     if plan.is_wide_area() {
-        let monitor = spawn_local(nemesis.clone().monitor_working_disks());
-        stability::check(plan, members).await;
-        monitor.abort();
-
-        if is_selected(1, 0) && plan.witness().is_some() {
+        if plan.witness().is_some() {
             nemesis.stall_thin_link().await;
         }
         if is_selected(2, 1) {
@@ -356,15 +359,11 @@ async fn run_closing_scenarios(nemesis: &Nemesis) {
     if is_selected(5, 0) {
         nemesis.fail_while_tolerated().await;
     }
-    if plan.witness().is_some() {
-        nemesis.fail_sites_in_turn().await;
-    }
 
     let divergence_period = if plan.witness().is_some() { 2 } else { 4 };
     if is_selected(divergence_period, 1) {
         divergence::check(nemesis).await;
     } else {
-        nemesis.rebuild_through_witness().await;
         nemesis.run_sleeper_scenario().await;
     }
 }

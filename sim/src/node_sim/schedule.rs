@@ -3,6 +3,7 @@
 //! from the plan's seed, so equal plans produce equal runs.
 
 pub(crate) mod call;
+pub(crate) mod enumeration;
 mod generate;
 mod removed;
 mod scenario;
@@ -28,7 +29,7 @@ use holm_sim_core::node_schedule::action;
 #[cfg(madsim)]
 pub(crate) use holm_sim_core::node_schedule::limits;
 pub(crate) use scenario::Scenario;
-pub(crate) use settings::{Settings, Voters};
+pub(crate) use settings::{CallFault, Settings, Voters};
 use std::collections::BTreeSet;
 
 pub(crate) type Step = step::Step<Action>;
@@ -263,7 +264,8 @@ impl Plan {
             self.settings.adversarial_databases
                 || ["hang-save", "fail-save", "lose-database"].into_iter().any(needs_database)
         } else {
-            Random::new(self.settings.seed, streams::USES_DATABASES).one_in(3)
+            self.settings.short && self.settings.adversarial_databases
+                || Random::new(self.settings.seed, streams::USES_DATABASES).one_in(3)
         };
 
         // A simulated database crashes at random, which would spoil a measurement.
@@ -289,6 +291,8 @@ impl Schedule for Plan {
         "older_builds",
         "faults_during_formation",
         "varied_timeouts",
+        "retry_period",
+        "call_fault",
         "relays_lose",
         "relays_duplicate",
         "relays_reorder",

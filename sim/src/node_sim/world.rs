@@ -2,8 +2,10 @@
 //! state machines that run there.
 
 pub(crate) mod any_node;
+pub(crate) mod calls;
 pub(crate) mod database;
 pub(crate) mod diagnosis;
+pub(crate) mod files;
 pub(crate) mod health;
 pub(crate) mod host;
 pub(crate) mod machines;
@@ -14,6 +16,7 @@ pub(crate) mod origin;
 pub(crate) mod process;
 pub(crate) mod receiver;
 pub(crate) mod register;
+mod reports;
 pub(crate) mod separate;
 pub(crate) mod single_member;
 pub(crate) mod slow_disk;

@@ -90,7 +90,7 @@ impl<M: StateMachine> AnyBuild for Build<M> {
 
     fn check_invariant(&self, state: &dyn Any) -> Check {
         let result = (self.workload.invariant)(downcast(state));
-        result.map_err(|says| Violation { checker: "invariant", says })
+        result.map_err(|says| Violation::found("invariant", says))
     }
 
     fn clients(&self) -> Box<dyn AnyClients + '_> {
@@ -148,10 +148,7 @@ impl<M: StateMachine> AnyClients for Clients<'_, M> {
 
         let client = self.client(number);
         let result = client.replied(command, reply).and_then(|()| client.sees(downcast(state)));
-        result.map_err(|problem| Violation {
-            checker: "client",
-            says: format!("client {number}: {problem}"),
-        })
+        result.map_err(|problem| Violation::found("client", format!("client {number}: {problem}")))
     }
 
     fn model_reply(&mut self, command: &[u8], at: Position) -> Result<Option<Bytes>, Violation> {

@@ -138,7 +138,7 @@ fn stopped(member: u64, error: &str) -> Violation {
     } else {
         ""
     };
-    Violation { checker: "no member stops", says: format!("member {member}: {error}{hint}") }
+    Violation::found("no member stops", format!("member {member}: {error}{hint}"))
 }
 
 pub(super) struct Cluster<'a> {

@@ -139,7 +139,7 @@ impl History {
                         "of the {count} operations on key {key}, at most {longest} can be ordered"
                     )
                 });
-                return Err(Violation { checker: Self::NAME, says });
+                return Err(Violation::found(Self::NAME, says));
             }
         }
         Ok(())

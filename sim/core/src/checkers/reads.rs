@@ -63,7 +63,7 @@ impl FreshReads {
             "a {kind} read is served at index {index}, but entry {required_index} was applied \
              before the read started"
         );
-        Err(Violation { checker: Self::NAME, says })
+        Err(Violation::found(Self::NAME, says))
     }
 }
 

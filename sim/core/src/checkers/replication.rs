@@ -135,7 +135,7 @@ impl Committed {
                 }
                 let last = log.last();
                 let says = format!("index {index} is committed in a log that ends with {last}");
-                return Err(Violation { checker: Self::NAME, says });
+                return Err(Violation::found(Self::NAME, says));
             };
 
             match self.get(index) {

@@ -78,8 +78,6 @@ excuses! {
          running and connected";
     UnstableConnections: "docs/guide/guarantees.md",
         "A link whose connections keep breaking within an election timeout does not count";
-    LongRetransmission: "docs/guide/guarantees.md",
-        "A packet that is late by a whole election timeout can't be told from a failure";
     Overload: "docs/guide/guarantees.md",
         "so its requests time out while links or disks can't keep up with the writes";
     MajorityLost: "docs/guide/guarantees.md", "the permanent loss of a majority | no progress";

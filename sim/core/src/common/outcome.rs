@@ -170,5 +170,5 @@ fn panic_violation(panic: &(dyn Any + Send), site: PanicSite) -> Violation {
         (None, Some(location)) => format!("{message} ({location})"),
         (_, None) => message,
     };
-    Violation { checker: "own assertions", says }
+    Violation::found("own assertions", says)
 }

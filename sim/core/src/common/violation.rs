@@ -12,6 +12,14 @@ pub struct Violation {
 }
 
 impl Violation {
+    /// Returns a violation that the caller has found, and counts that place as reached.
+    #[doc(hidden)]
+    #[track_caller]
+    pub fn found(checker: &'static str, says: String) -> Self {
+        crate::checkers::reached::record();
+        Self { checker, says }
+    }
+
     /// Appends a clause to the description.
     #[doc(hidden)]
     pub fn with_context(self, context: impl fmt::Display) -> Self {

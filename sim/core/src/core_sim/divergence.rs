@@ -203,7 +203,7 @@ impl Simulation {
             self.kept_down.push(fork.survivor);
             if !Excuse::OnlyWitnessUpToDate.applies_if(self.is_beyond_witness_limit()) {
                 let says = "the reverted members commit nothing".to_owned();
-                self.record_violation(Violation { checker: "liveness", says });
+                self.record_violation(Violation::found("liveness", says));
             }
             return self.end_second_history(fork);
         }
@@ -275,7 +275,7 @@ impl Simulation {
             }
 
             let says = format!("member {} does not notice the second history", survivor.me.node);
-            self.record_violation(Violation { checker: CHECKER, says });
+            self.record_violation(Violation::found(CHECKER, says));
             return self.end_second_history(fork);
         }
 

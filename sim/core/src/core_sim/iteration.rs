@@ -402,10 +402,7 @@ impl Simulation {
             }
             StopReason::CorruptAtRead(message) if !self.members[member_idx].may_be_corrupt => {
                 let message = format!("member {node} can't read its log: {message}");
-                self.record_violation(Violation {
-                    checker: "written entries are readable",
-                    says: message,
-                });
+                self.record_violation(Violation::found("written entries are readable", message));
                 return;
             }
             StopReason::Disk(reason)

@@ -171,7 +171,7 @@ impl Simulation {
             Some(message) => {
                 let patience = self.plan.settings.recovery_timeout / MILLISECOND;
                 let message = format!("{patience} ms after the last fault or response, {message}");
-                self.record_violation(Violation { checker: "liveness", says: message });
+                self.record_violation(Violation::found("liveness", message));
             }
         }
     }

@@ -128,7 +128,7 @@ impl StopReason {
         let message = error.to_string();
         match io.map(std::io::Error::kind) {
             Some(std::io::ErrorKind::InvalidInput) => {
-                Self::Violation(Violation { checker: "held buffers are immutable", says: message })
+                Self::Violation(Violation::found("held buffers are immutable", message))
             }
             _ => Self::Disk(message),
         }

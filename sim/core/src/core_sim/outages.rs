@@ -293,7 +293,7 @@ impl Simulation {
             waited_micros / MILLISECOND,
             describe::members(waiting)
         );
-        self.record_violation(Violation { checker: "liveness", says });
+        self.record_violation(Violation::found("liveness", says));
     }
 
     /// Returns whether `group` is a quorum of every configuration that may be in force.

@@ -90,6 +90,12 @@ actions! {
     Disk "power-cut-after-failed-sync" PowerCutAfterFailedSync { member, lasting }
     /// Makes the disk report that it is full.
     Disk "fill-disk" FillDisk { member, lasting }
+    /// Leaves this many bytes free on the disk, so that only some new files fit.
+    Disk "limit-disk" LimitDisk {
+        member, bytes as "free" in Bytes, lasting
+    } [Scripted, NeverPersists]
+    /// Fails some kinds of calls that the member makes of its disk and its network, once each.
+    Disk "fail-calls" FailCalls { member, lasting } [Scripted, NeverPersists]
     /// Stalls all operations of the disk.
     Disk "stall" Stall { member, lasting }
     /// Makes each sync of the disk take `micros`.

@@ -1,5 +1,5 @@
 //! Invariant: a transfer by priority begins no earlier than a hold time after the leader's
-//! election, and after its previous attempt. The stability scenario requires that it does begin.
+//! election, and after its previous attempt. `scenarios::priorities` requires that it does begin.
 
 use crate::node_sim::context::RunState;
 use crate::node_sim::context::findings::{count_event, ensure, now};

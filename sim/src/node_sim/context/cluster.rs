@@ -265,6 +265,11 @@ pub(crate) fn downtime(node: u64) -> Duration {
     Duration::from_micros(since.map_or(0, |since| findings::now() - since))
 }
 
+/// Returns the state of a running member's core after its latest iteration.
+pub(crate) fn state(node: u64) -> Option<State> {
+    ClusterState::with(|cluster| cluster.states.get(&node).cloned())
+}
+
 /// Returns the applied index of each running member.
 pub(crate) fn applied_indexes() -> BTreeMap<u64, u64> {
     ClusterState::with(|cluster| {

@@ -6,10 +6,8 @@
 use super::RunState;
 use super::findings::{now, report, trace_note};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::ops::Range;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
-use tokio::time::Instant;
 
 /// The name of the checker of errors.
 pub(crate) const EXPECTED_ERRORS: &str = "expected errors";
@@ -49,10 +47,6 @@ struct Record {
     recovered_at: Option<Duration>,
     /// The recent transmissions and disk jobs, in the order of their starts.
     delays: VecDeque<Delay>,
-    /// For each lost packet, the time from its expected arrival to its actual one.
-    retransmissions: Vec<Range<Instant>>,
-    /// The latest time at which each term had a leader.
-    led_until: BTreeMap<u64, Instant>,
     members: BTreeSet<u64>,
     machines: BTreeMap<u64, Machine>,
 }
@@ -105,44 +99,6 @@ impl Disturbances {
         record.fault_at = run_time();
         record.healthy_since = None;
         record.recovered_at = None;
-    }
-
-    /// Records a lost packet, which is a fault, with the time during which it is overdue.
-    pub(crate) fn record_retransmission(&self, overdue: Range<Instant>) {
-        self.record_fault();
-        self.lock().retransmissions.push(overdue);
-    }
-
-    /// Records that a member acts as the leader of `term`.
-    pub(crate) fn record_leader(&self, term: u64) {
-        self.lock().led_until.insert(term, Instant::now());
-    }
-
-    /// Returns whether a packet was late by `election_timeout`, and was still overdue during the
-    /// last such timeout of the leader of `term`.
-    pub(crate) fn was_deposed_by_delay(&self, term: u64, election_timeout: Duration) -> bool {
-        let record = self.lock();
-        let Some(&deposed_at) = record.led_until.get(&term) else { return false };
-
-        record.retransmissions.iter().any(|overdue| {
-            overdue.end - overdue.start >= election_timeout
-                && (overdue.start..overdue.end + election_timeout).contains(&deposed_at)
-        })
-    }
-
-    /// Returns for how much of `period` any packet was overdue. Overlapping delays count once.
-    pub(crate) fn retransmission_time(&self, period: Range<Instant>) -> Duration {
-        let mut record = self.lock();
-        record.retransmissions.sort_by_key(|overdue| overdue.start);
-
-        let mut total = Duration::ZERO;
-        let mut counted_until = period.start;
-        for overdue in &record.retransmissions {
-            let end = overdue.end.min(period.end);
-            total += end.saturating_duration_since(overdue.start.max(counted_until));
-            counted_until = counted_until.max(end);
-        }
-        total
     }
 
     /// Records that a transmission or a disk job begins, and will take `duration`.

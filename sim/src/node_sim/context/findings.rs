@@ -105,6 +105,13 @@ pub(crate) fn action_count(keyword: &'static str) -> u64 {
     Findings::with(|findings| findings.coverage.happened.get(keyword).copied().unwrap_or(0))
 }
 
+/// Whether any fault of this run so far may have corrupted a file.
+pub(crate) fn may_be_corrupt() -> bool {
+    ["flip-bit", "misdirect-write", "ignore-syncs"]
+        .into_iter()
+        .any(|keyword| action_count(keyword) > 0)
+}
+
 /// Counts a coverage event.
 pub(crate) fn count_event(name: &'static str) {
     Findings::with(|findings| findings.coverage.count_event(name));
@@ -183,8 +190,9 @@ fn add_context(mut violation: Violation) -> Violation {
 }
 
 /// Records a violation of the named checker.
+#[track_caller]
 pub(crate) fn report_violation(checker: &'static str, message: String) {
-    record_check(Err(Violation { checker, says: message }));
+    record_check(Err(Violation::found(checker, message)));
 }
 
 /// Returns whether an invariant has been violated, in which case the run should end.
@@ -193,6 +201,7 @@ pub(crate) fn has_violation() -> bool {
 }
 
 /// Reports a violation of `checker` unless `condition` holds.
+#[track_caller]
 pub(crate) fn ensure(condition: bool, checker: &'static str, message: impl FnOnce() -> String) {
     if !condition {
         report_violation(checker, message());

@@ -1,6 +1,6 @@
 //! The lowered limits of the current run, and their hits.
 
-use super::findings::{count_event, event_count, now, trace_note};
+use super::findings::{count_event, ensure, event_count, now, trace_note};
 use super::{RunState, state_faults, usage};
 use crate::common::random::Random;
 use crate::common::schedule::Mode;
@@ -20,8 +20,23 @@ const ALWAYS_REACHABLE: [Limit; 3] = [Limit::SessionKeys, Limit::InboxRequests, 
 const MESSAGE_QUEUES: [Limit; 4] =
     [Limit::QueueFrames, Limit::InboundFrames, Limit::ForwardedRequests, Limit::UncommittedBytes];
 
+/// The limits on a number of items. One in bytes may be exceeded by the last item, a replication
+/// window by a probe, and `forwarded_requests_max` applies to proposals and to reads separately.
+const COUNTS: [Limit; 9] = [
+    Limit::Claims,
+    Limit::IdempotencyKeys,
+    Limit::IncomingCalls,
+    Limit::OutgoingCalls,
+    Limit::PageKeys,
+    Limit::Sessions,
+    Limit::Tickets,
+    Limit::WaitingRequests,
+    Limit::Watches,
+];
+
 /// The possible shares of the limits that a run lowers.
 const LOWERED_PERCENTS: [u64; 3] = [15, 30, 60];
+const SHORT_RUN_PERCENTS: [u64; 3] = [15, 50, 100];
 /// The share of the runs with a short retention.
 const LOWERED_RETENTION_PERCENT: u64 = 50;
 /// The share of the groups that a run with related limits lowers.
@@ -50,7 +65,8 @@ pub(crate) fn choose(plan: &Plan) {
     let related = draw_related(plan);
 
     // Some runs lower few limits and some many, as with the kinds of faults.
-    let percent = Random::new(seed, streams::LOWERED_LIMITS).pick(&LOWERED_PERCENTS);
+    let percents = if plan.settings.short { SHORT_RUN_PERCENTS } else { LOWERED_PERCENTS };
+    let percent = Random::new(seed, streams::LOWERED_LIMITS).pick(&percents);
     let draw = |&(limit, when, values): &(Limit, When, &[u64])| {
         if when != When::Always && (plan.is_wide_area() || plan.has_long_ticks()) {
             return None;
@@ -66,7 +82,7 @@ pub(crate) fn choose(plan: &Plan) {
         let mut random = Random::new(seed, crc32fast::hash(limit.name().as_bytes()).into());
         let percent = if limit == RETENTION { LOWERED_RETENTION_PERCENT } else { percent };
         (!plan.settings.exact && random.below(100) < percent)
-            .then(|| (limit, when, random.pick(values)))
+            .then(|| (limit, when, if plan.settings.short { lowest } else { random.pick(values) }))
     };
     let mut drawn: Vec<_> = LIMITS.iter().filter_map(draw).collect();
 
@@ -87,8 +103,21 @@ pub(crate) fn choose(plan: &Plan) {
         Lowered::with(|Lowered(lowered)| lowered.get(name).copied())
             .or_else(|| (name.starts_with("hang-") && state_faults::is_active(name)).then_some(1))
     };
-    HOOKS.set(Some(Hooks { lowered, on_hit: record_hit, on_usage: usage::record }));
+    HOOKS.set(Some(Hooks { lowered, on_hit: record_hit, on_usage: record_usage }));
     Hits::with(|hits| hits.request_timeout_micros = plan.settings.request_timeout);
+}
+
+/// Records the usage of a resource, and checks that a number of items is within its limit.
+fn record_usage(name: &'static str, amount: u64) {
+    usage::record(name, amount);
+
+    if COUNTS.iter().any(|limit| limit.name() == name)
+        && let Some(value) = Lowered::with(|Lowered(lowered)| lowered.get(name).copied())
+    {
+        ensure(amount <= value, "a limit is never exceeded", || {
+            format!("`{name}` is {value}, but {amount} are in use")
+        });
+    }
 }
 
 fn record_hit(name: &'static str) {

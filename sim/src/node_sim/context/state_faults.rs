@@ -41,6 +41,7 @@ pub(crate) fn has_cause(member: u64, problem: &StateProblem) -> bool {
     let had = |fault| StateFaults::with(|faults| faults.causes.contains(&(member, fault)));
     let disk_faults = [
         "fill-disk",
+        "fail-calls",
         "fail-read",
         "fail-sync",
         "power-cut-after-failed-sync",

@@ -115,12 +115,13 @@ pub(super) enum HistoryCause {
 }
 
 /// Returns a violation of the invariant named `checker` unless the condition `holds`.
+#[track_caller]
 pub(super) fn ensure(
     holds: bool,
     checker: &'static str,
     message: impl FnOnce() -> String,
 ) -> Check {
-    if holds { Ok(()) } else { Err(Violation { checker, says: message() }) }
+    if holds { Ok(()) } else { Err(Violation::found(checker, message())) }
 }
 
 /// Returns whether a key may be shared with the other cluster: it has the shared prefix and no TTL.

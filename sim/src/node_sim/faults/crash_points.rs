@@ -160,21 +160,9 @@ impl Nemesis {
         member.crash_after(Some(operations));
 
         if wait_until(duration, POLL_INTERVAL, || member.disk().stopped_at().is_some()).await {
-            while member.host.fault() == Some(ProcessFault::Pause) {
-                sleep(POLL_INTERVAL).await;
-            }
-
-            // If another fault has stopped the machine meanwhile, that fault restarts it.
-            if member.host.fault().is_none() {
-                count_event("crashes after a disk operation");
-                self.record_before_stop(member);
-                member.inject(if self.one_in(3) {
-                    ProcessFault::Kill
-                } else {
-                    ProcessFault::PowerCut
-                });
-                member.host.restart();
-            }
+            count_event("crashes after a disk operation");
+            let fault = if self.one_in(3) { ProcessFault::Kill } else { ProcessFault::PowerCut };
+            self.crash_and_restart(member, fault).await;
         } else {
             planned.deviate(deviation::NOT_TRIGGERED);
         }

@@ -3,7 +3,7 @@
 use super::{Nemesis, Planned};
 use crate::common::schedule::deviation::{self, RESTARTS_MAX};
 use crate::node_sim::context::cluster::wait_for_next_term;
-use crate::node_sim::context::findings::count_event;
+use crate::node_sim::context::findings::{count_action, count_event};
 use crate::node_sim::schedule::Action;
 use crate::node_sim::world::host::ProcessFault;
 use crate::node_sim::world::member::Member;
@@ -163,6 +163,14 @@ impl Nemesis {
                 member.disk().set_capacity(u64::MAX);
                 member.disk().set_faults(Faults::default());
             }
+            Action::LimitDisk { bytes, .. } => {
+                // The checkers allow for the same effects as those of a full disk.
+                count_action("fill-disk");
+                member.limit_disk(member.used_bytes().saturating_add(bytes).min(u64::MAX - 1));
+                planned.sleep_for_duration().await;
+                member.disk().set_capacity(u64::MAX);
+            }
+            Action::FailCalls { .. } => self.fail_calls(planned, member).await,
             Action::FailRead { .. } => fail_once(planned, member, SimDisk::fail_reads).await,
             Action::FailSync { .. } | Action::PowerCutAfterFailedSync { .. } => {
                 fail_once(planned, member, SimDisk::fail_syncs).await;

@@ -27,7 +27,7 @@ use tokio::time::sleep;
 pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// The time in which members find a new route, in microseconds: 2 s to detect a silent link, 1 s of
 /// backoff, 5 s for its advertisement to expire, and 2 s for a new relayed session.
-const RECONNECT_MICROS: u64 = 10_000_000;
+pub(super) const RECONNECT_MICROS: u64 = 10_000_000;
 /// The syncs that a failover may take on slow disks: four for each of three elections, and two each
 /// for the new leader's first entry and for a write.
 const FAILOVER_SYNCS: u64 = 16;
@@ -71,8 +71,11 @@ impl Nemesis {
         for fault in &faults {
             fault.is_persisting.set(true);
         }
-        let tasks: Vec<_> =
+        let mut tasks: Vec<_> =
             faults.iter().map(|fault| spawn_local(self.clone().inject(fault.clone()))).collect();
+        if let Some(fault) = faults.first().filter(|_| self.plan.settings.retry_period > 0) {
+            tasks.push(spawn_local(self.clone().retry_during(fault.clone())));
+        }
 
         // The pause lets the tasks inject their faults.
         sleep(Duration::from_millis(1)).await;

@@ -9,7 +9,7 @@
 use super::Nemesis;
 use super::Planned;
 use super::crash_points::append_entries;
-use super::outages::POLL_INTERVAL;
+use super::outages::{POLL_INTERVAL, RECONNECT_MICROS};
 use crate::common::excuse::Excuse;
 use crate::common::outage::FAILOVER_TIMEOUTS;
 use crate::node_sim::context::findings::{count_event, now, report, trace_note};
@@ -94,8 +94,7 @@ impl Nemesis {
             }
 
             let detection = if fault == StateFault::HangSave { SILENT_SAVE_MICROS } else { 0 };
-            let failover =
-                self.plan.settings.recovery_timeout + FAILOVER_TIMEOUTS * self.election_timeout();
+            let failover = RECONNECT_MICROS + FAILOVER_TIMEOUTS * self.election_timeout();
             if now() > since + detection + failover {
                 let fault = fault.keyword();
                 report!("an unhealthy leader is replaced", "member {node} leads despite {fault}");

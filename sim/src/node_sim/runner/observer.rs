@@ -1,7 +1,7 @@
 //! Routes the members' [`Probe`]s to the checkers, the coverage counters and the trace.
 
 use crate::node_sim::checkers::{
-    blocking, committed_log, features, hold_time, initial_version, log_time, protocol,
+    blocking, committed_log, features, hold_time, initial_version, log_time, power_cuts, protocol,
     relay_sessions, system_model, witness,
 };
 use crate::node_sim::context::activity::{self, Activity};
@@ -39,10 +39,8 @@ pub(super) fn observe(probe: Probe<'_>) {
         Probe::Iteration { member, status, applied, newest: (index, configuration) } => {
             record_configuration(member.node.0, index, configuration, status.committed);
             log_time::record_iteration(member.node.0, status, applied);
+            power_cuts::record_iteration(member.node.0, status);
             cluster::record_iteration(member, status, applied);
-            if status.role == "leader" {
-                Disturbances::of_run().record_leader(status.term.0);
-            }
         }
         Probe::Output(raft, _) => {
             cluster::record_redundancy(current_member(), raft);

@@ -1,4 +1,4 @@
-//! Checks at the end of every run that the recovered cluster is as good as new.
+//! Checks at the end of some runs that the recovered cluster is as good as new.
 //!
 //! Invariants, once the cluster is idle:
 //! - It stays settled: it has no election, and no write unless something is due to expire.
@@ -8,7 +8,6 @@
 
 mod inventory;
 
-use super::stability::wait_for_preferred_leader;
 use crate::common::excuse::Excuse;
 use crate::node_sim::checkers::log_time;
 use crate::node_sim::checkers::system_model::SystemModel;
@@ -71,7 +70,6 @@ const UNCOMPARED: [Limit; 19] = [
 pub(crate) async fn check(nemesis: &Nemesis) {
     trace_note(|| "the recovered cluster is compared with a restarted one".to_owned());
     nemesis.perfect_links();
-    wait_for_preferred_leader(&nemesis.plan, &nemesis.members).await;
 
     // Members keep their links to a removed member for a while, so that it learns of its removal.
     if action_count("remove") + action_count("remove-leader") > 0 {
@@ -94,7 +92,20 @@ async fn wait_until_idle(nemesis: &Nemesis) {
         configured(&nemesis.members).find_map(find_leftover)
     };
 
-    let limit = LINGER_TIME + nemesis.recovery_timeout();
+    wait_until_gone(nemesis, find_obstacle).await;
+}
+
+/// Checks only that the faults have left no problem and no temporary file, which takes little time.
+pub(crate) async fn check_leftovers(nemesis: &Nemesis) {
+    wait_until_gone(nemesis, || configured(&nemesis.members).find_map(find_leftover)).await;
+}
+
+async fn wait_until_gone(nemesis: &Nemesis, find_obstacle: impl Fn() -> Option<String>) {
+    // Only a failed save and a separate cluster are reported for a while after their end.
+    let may_linger = nemesis.plan.has_action("split")
+        || configured(&nemesis.members).any(|member| member.state_problem().is_some());
+    let limit = nemesis.recovery_timeout() + if may_linger { LINGER_TIME } else { Duration::ZERO };
+
     wait_until(limit, nemesis.plan.sample_interval(), || find_obstacle().is_none()).await;
     if let Some(obstacle) = find_obstacle() {
         report!(AS_NEW, "after {limit:?} without a fault or a request, {obstacle}");

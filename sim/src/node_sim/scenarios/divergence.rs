@@ -11,6 +11,7 @@ use crate::common::corruption::corrupt_newest_segment;
 use crate::common::disk_image::{copy_files, restore_files};
 use crate::common::excuse::Excuse;
 use crate::common::random::Random;
+use crate::node_sim::checkers::power_cuts;
 use crate::node_sim::checkers::protocol;
 use crate::node_sim::checkers::reachability::Route;
 use crate::node_sim::context::conditions::is_witness;
@@ -399,6 +400,7 @@ fn revert(member: &Member, Image { files, database }: &Image) {
     // Of all checkers, only those of the protocol allow for a reverted disk.
     Excuse::IgnoredSync.count();
     Findings::with(|findings| findings.is_suspended = true);
+    power_cuts::forget(member.node);
 
     count_event("disks reverted");
     member.wipe();

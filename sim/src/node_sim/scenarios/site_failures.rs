@@ -1,32 +1,18 @@
-//! The scenario that ends a run with a witness.
+//! What the scenarios with failed sites share, and the limit on progress beside a witness.
 //!
-//! Invariant: once the faults have ended, the cluster becomes redundant. From the moment that the
-//! leader reports redundancy, the loss of any one island stops no writes and loses none.
+//! Invariant: once the faults have ended, a cluster with a witness becomes redundant.
 
-use crate::checkers::describe;
 use crate::common::excuse::Excuse;
-use crate::common::schedule::Site;
 use crate::node_sim::checkers::reachability::Reachability;
-use crate::node_sim::checkers::witness::MARKERS;
-use crate::node_sim::context::findings::{
-    Findings, action_count, count_event, event_count, has_violation, report, trace_note,
-};
+use crate::node_sim::context::findings::{Findings, action_count, event_count, report, trace_note};
 use crate::node_sim::context::{RunState, cluster, configurations, wait_until};
 use crate::node_sim::faults::Nemesis;
 use crate::node_sim::schedule::Plan;
 use crate::node_sim::world::member::Member;
-use crate::node_sim::world::register::{Change, Command, Register};
+use crate::node_sim::world::register::{Change, Command};
 use holm_runtime::{ProposeOptions, Role};
-use std::cell::{Cell, RefCell};
-use std::collections::BTreeSet;
 use std::time::Duration;
-use tokio::time::sleep;
 
-const REDUNDANCY: &str = "redundancy";
-/// A client number that no other client uses.
-const CLIENT: u64 = 52;
-/// The number of writes that must complete while an island is down.
-const WRITES_PER_FAILURE: usize = 12;
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
 
 impl Nemesis {
@@ -36,35 +22,6 @@ impl Nemesis {
         if !wait_until(timeout, POLL_INTERVAL, || self.is_redundant()).await {
             report!("liveness", "the cluster is not redundant after {timeout:?}");
         }
-    }
-
-    /// Cuts the power of each island in turn while a client writes, each as soon as the leader
-    /// reports that the previous island has caught up. Skips the islands that a connected quorum
-    /// needs.
-    pub(crate) async fn fail_sites_in_turn(&self) {
-        let completed = RefCell::new(Vec::new());
-        let is_done = Cell::new(false);
-
-        let client = async {
-            for number in (0..).take_while(|_| !is_done.get() && !has_violation()) {
-                if self.write(CLIENT, number, MARKERS[0]).await {
-                    completed.borrow_mut().push(number);
-                }
-                sleep(5 * POLL_INTERVAL).await;
-            }
-        };
-
-        let failures = async {
-            let islands: BTreeSet<Site> =
-                self.plan.places.iter().map(|place| place.island).collect();
-            for island in islands {
-                self.wait_for_redundancy().await;
-                self.fail_site(island, &completed).await;
-            }
-            is_done.set(true);
-        };
-
-        tokio::join!(client, failures);
     }
 
     /// Makes one attempt to write through the leader. Returns whether the write has completed.
@@ -92,48 +49,6 @@ impl Nemesis {
         configurations::in_force().iter().all(|configuration| {
             configuration.has_quorum(|member| connected.contains(&member.node))
         })
-    }
-
-    /// Cuts the power of an island until further writes have completed, and checks that the new
-    /// leader has all `completed` writes.
-    async fn fail_site(&self, island: Site, completed: &RefCell<Vec<u64>>) {
-        let ids = (1..).zip(&self.plan.places).filter(|(_, place)| place.island == island);
-        let site: Vec<u64> = ids.map(|(node, _)| node).collect();
-        if has_violation() || Excuse::NoMajority.applies_if(!self.has_quorum_after(&site)) {
-            return;
-        }
-
-        let is_lost = |member: &&Member| site.contains(&member.node) && member.status().is_some();
-        let lost: Vec<&Member> = self.members.iter().filter(is_lost).collect();
-        for member in &lost {
-            member.power_cut();
-        }
-
-        let required = completed.borrow().len() + WRITES_PER_FAILURE;
-        let has_resumed = || completed.borrow().len() >= required;
-        if !wait_until(self.recovery_timeout(), POLL_INTERVAL, has_resumed).await {
-            report!(REDUNDANCY, "writes stop while {} are down", describe::members(&site));
-        }
-
-        let numbers = completed.borrow().clone();
-        let find_lost = move |state: &Register| {
-            numbers.iter().copied().find(|number| !state.has_applied(CLIENT, *number))
-        };
-        if let Some(node) = self.leader().and_then(Member::running)
-            && let Ok(Some(number)) = node.read(find_lost).await
-        {
-            let leader = node.id();
-            let site = describe::members(&site);
-            report!(
-                REDUNDANCY,
-                "member {leader} lacks the acknowledged write {number} after the loss of {site}"
-            );
-        }
-
-        count_event("sites lost while redundant");
-        for member in &lost {
-            member.host.restart();
-        }
     }
 }
 

@@ -90,36 +90,6 @@ impl Nemesis {
         }
     }
 
-    /// Destroys a data voter, and replaces it by a machine with the same id and a new key, which
-    /// joins through the witness.
-    pub(crate) async fn rebuild_through_witness(&self) {
-        let voters = configurations::latest_committed().voters();
-        let addresses =
-            |node| self.machine(node).addresses(|peer| is_witness(peer) && voters.contains(&peer));
-        let is_eligible = |node: &&u64| {
-            !addresses(**node).is_empty() && self.is_quorum(&without(&members(), **node), &voters)
-        };
-        let Some(&node) = self.pick(voters.iter().filter(is_eligible)) else { return };
-
-        let Some(invitation) = self.invite(node, addresses(node)).await else { return };
-        self.wait_for_redundancy().await;
-        let machine = self.machine(node);
-        if has_violation() || !is_stable() || !self.has_quorum_without(machine) {
-            return;
-        }
-
-        machine.power_cut();
-        machine.replace_key();
-        self.join_by_ticket(machine, invitation).await;
-
-        let is_rebuilt = || machine.is_formed() && is_stable() && self.is_membership_healthy();
-        if !wait_until(self.recovery_timeout(), POLL_INTERVAL, is_rebuilt).await {
-            report!("liveness", "member {node} can't be rebuilt through the witness");
-        }
-        count_event("members rebuilt through the witness");
-        self.wait_for_redundancy().await;
-    }
-
     /// Switches off a random voter that the running members do not need for a quorum, and saves the
     /// current topology file on its machine. `sleepers` are the voters that are already off.
     /// Returns `None` if no voter can be spared, a membership change is in progress, or the

@@ -5,7 +5,6 @@
 //! - The cluster becomes redundant again while the load continues, and writes never stop.
 //! - A transfer that advances does not activate the witness.
 
-use super::stability::LARGE_COMMAND_BYTES;
 use crate::node_sim::context::findings::{count_event, ensure};
 use crate::node_sim::context::{configurations, wait_until};
 use crate::node_sim::faults::Nemesis;
@@ -23,6 +22,9 @@ const THIN_BYTES_PER_SECOND: u64 = 32_000;
 const FAST_BYTES_PER_SECOND: u64 = 12_500_000;
 const STALL_TIME: Duration = Duration::from_secs(2);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+/// The size of a command's padding.
+const LARGE_COMMAND_BYTES: usize = 60_000;
 
 /// The padding of each command of the load.
 const LOAD_COMMAND_BYTES: usize = 4_000;

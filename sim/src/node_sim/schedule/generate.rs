@@ -6,6 +6,8 @@ mod faults;
 pub(super) mod features;
 mod overlaps;
 mod requests;
+mod retries;
+pub(super) mod short;
 
 use super::topologies::Shape;
 use super::{Directed, Plan, Quality, Settings, Voters, streams};
@@ -129,6 +131,11 @@ impl Plan {
         self.add_random_features(random);
         self.settings.faults_during_formation |= self.has_action("restore");
         self.add_overlapping_faults(random);
+
+        let random = &mut Random::new(self.settings.seed, streams::RETRIES_AND_SCARCITY);
+        if random.one_in(5) {
+            self.add_failures_and_retries(random);
+        }
         self.steps.sort();
         self
     }

@@ -77,7 +77,7 @@ impl Plan {
         self.settings.scenario == Scenario::Mixed
     }
 
-    fn place_members(&mut self, members: usize, shape: Shape, random: &mut Random) {
+    pub(super) fn place_members(&mut self, members: usize, shape: Shape, random: &mut Random) {
         self.settings.members = members as u64;
         self.settings.shape = shape;
         (self.places, self.closed) = shape.generate(members, random);

@@ -4,7 +4,7 @@ use super::Scenario;
 use super::topologies::Shape;
 use crate::common::schedule::Mode;
 use crate::common::schedule::settings::settings;
-use crate::common::schedule::value::{FieldType, Value};
+use crate::common::schedule::value::{FieldType, Value, words};
 
 pub(super) const FAULTS_END_MAX: u64 = 86_400_000_000;
 
@@ -78,6 +78,15 @@ settings! {
     disk_high: u64 = 3_000, Micros in 0..=10_000_000;
     /// What the run consists of.
     scenario: Scenario = Scenario::Mixed;
+    /// Whether the run ends after the recovery, and its lowered limits have their smallest values.
+    short: bool = false;
+    /// The fault at the call with the number `faulty_call`. With any, the trace numbers the calls.
+    call_fault: CallFault = CallFault::None;
+    /// The number of the call that meets `call_fault`, from 1.
+    faulty_call: u64 = 0, Plain in 0..=u64::MAX;
+    /// The period at which the operator or a supervisor retries during an outage, in microseconds;
+    /// 0 for never.
+    retry_period: u64 = 0, Micros in 0..=60_000_000;
     /// The duration of each sync on the disks that the scenario slows down, in microseconds.
     slow_sync: u64 = 0, Micros in 0..=10_000_000;
     /// The end of the fault injection phase, in microseconds. Faults that are in progress run to
@@ -86,6 +95,26 @@ settings! {
     /// The time that members have to recover after the faults, in microseconds.
     recovery_timeout: u64 = 20_000_000, Micros in 0..=3_600_000_000;
 }
+
+/// What happens at one call of a member's disk or network.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum CallFault {
+    None,
+    Kill,
+    PowerCut,
+    /// The call fails, and later ones succeed.
+    Error,
+    /// The power fails once the next process may have relied on data that was never synced.
+    KillThenPowerCut,
+}
+
+words!(CallFault {
+    "none" => CallFault::None,
+    "kill" => CallFault::Kill,
+    "power-cut" => CallFault::PowerCut,
+    "error" => CallFault::Error,
+    "kill-then-power-cut" => CallFault::KillThenPowerCut,
+});
 
 /// The members of the first configuration.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

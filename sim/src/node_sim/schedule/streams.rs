@@ -25,6 +25,8 @@ pub(crate) const HAS_FEW_FAULTS: u64 = 55;
 pub(crate) const HAS_SPARE_MACHINE: u64 = 57;
 pub(crate) const CALLS: u64 = 60;
 pub(crate) const STATE_FAULTS: u64 = 80;
+pub(crate) const RETRIES_AND_SCARCITY: u64 = 90;
+pub(crate) const ENUMERATION: u64 = 91;
 pub(crate) const COURIER_PLAN: u64 = 201;
 
 /// The streams that are used only while a plan runs.
@@ -52,6 +54,8 @@ mod during_run {
     pub(crate) const PROXY_PROTOCOL: u64 = 64;
     pub(crate) const LIFETIMES: u64 = 70;
     pub(crate) const OPERATOR_MISTAKES: u64 = 81;
+    pub(crate) const FAILING_CALLS: u64 = 92;
+    pub(crate) const CLOSING_COMPARISON: u64 = 93;
     pub(crate) const SLOW_DISKS: u64 = 97;
     pub(crate) const INJECTOR_BASE: u64 = 100;
     pub(crate) const COURIER_OPERATOR: u64 = 200;

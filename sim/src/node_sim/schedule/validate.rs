@@ -3,7 +3,7 @@
 use super::Voters;
 use super::call::{Call, CallKind, REPETITIONS_MAX};
 use super::settings::FAULTS_END_MAX;
-use super::{Action, Class, Plan, STATE_VERSION, Settings, Step};
+use super::{Action, CallFault, Class, Plan, STATE_VERSION, Settings, Step};
 use crate::Mode;
 use crate::common::schedule::actions::AnyAction;
 use crate::common::schedule::cluster;
@@ -79,11 +79,14 @@ impl Plan {
         let is_ordinary = self.is_mixed() && settings.mode == Mode::Within;
         let ordinary = "the default `mode` and `scenario`";
         let has_small_segments = settings.segment_bytes < WIDE_AREA_SEGMENT_BYTES_MIN;
+        let has_no_call_fault = settings.call_fault == CallFault::None;
         cluster::check_effects(&[
             ("voters", has_too_many_voters, "as many `members`"),
             ("relays_alter", settings.relays_alter > 0 && !settings.encrypted, "encrypted links"),
             ("wide_area", settings.wide_area && has_small_segments, "`set segment_bytes 128KiB`"),
             ("slow_sync", settings.slow_sync > 0 && self.is_mixed(), "a `scenario`"),
+            ("faulty_call", settings.faulty_call > 0 && has_no_call_fault, "a `call_fault`"),
+            ("call_fault", !has_no_call_fault && !is_ordinary, ordinary),
             ("related_limits", settings.related_limits && !is_ordinary, ordinary),
             ("adversarial_databases", settings.adversarial_databases && !is_ordinary, ordinary),
         ])

@@ -16,13 +16,15 @@ use crate::node_sim::context::conditions::{is_witness, uses_store};
 use crate::node_sim::context::findings::{count_event, ensure, report};
 use crate::node_sim::context::{cluster, configurations};
 use crate::node_sim::world::any_node::{AnyNode, with_node};
+use crate::node_sim::world::calls;
 use crate::node_sim::world::database::Files;
 use crate::node_sim::world::member::Member;
 use crate::node_sim::world::single_member::{WallClock, restore_env};
 use bytes::Bytes;
 use holm_raft_core::EntryId;
 use holm_runtime::{Config, Environment, RecoverError, Recovery, RecoverySummary, StateProblem};
-use holm_wal::{Error, Options, Salvage, SimDisk, Snapshots, Wal};
+use holm_wal::{Disk, Error, Options, Salvage, SimDisk, Snapshots, Wal};
+use std::sync::Arc;
 use std::time::Duration;
 
 const NAME: &str = "a recovery keeps the survivor's log";
@@ -125,7 +127,9 @@ async fn recover(mut survivor: Survivor, random: &mut Random) -> Result<(), Fail
     let config = &survivor.config;
     let entropy = random.next();
     let env = || Environment { disk: disk.attach(), ..restore_env(entropy, clock) };
-    let plan = async |kept: &[u64]| Recovery::plan(config(), env(), kept, Duration::ZERO).await;
+    let plan_in =
+        async |env, kept: &[u64]| Recovery::plan(config(), env, kept, Duration::ZERO).await;
+    let plan = async |kept: &[u64]| plan_in(env(), kept).await;
     let mut kept = vec![config().node];
     let RecoverySummary { member, last, term, drops, .. } = match plan(&kept).await {
         Ok(recovery) => recovery.summary().clone(),
@@ -150,24 +154,8 @@ async fn recover(mut survivor: Survivor, random: &mut Random) -> Result<(), Fail
 
     // Also keep about half of the members that the first plan would drop.
     kept.extend(drops.into_iter().filter(|_| random.one_in(2)));
-    let recovery = plan(&kept).await?;
-
-    // The power fails during or after the recovery. An interrupted one must be repeatable.
-    disk.stop_after(disk.operations() + random.below(OPERATIONS_BEFORE_CUT_MAX));
-    let result = recovery.execute().await;
-    disk.power_cut();
-    if result.is_err() {
-        count_event("disaster recoveries interrupted");
-        match plan(&kept).await {
-            // The first attempt has taken effect.
-            Err(RecoverError::Quorum { .. }) => {}
-            Err(error) => return Err(format!("after an interruption, {error}").into()),
-            Ok(repeated) => {
-                repeated.execute().await?;
-            }
-        }
-        disk.power_cut();
-    }
+    let plan_on = async |disk| plan_in(Environment { disk, ..env() }, &kept).await;
+    execute_with_crash(&disk, plan_on, random).await?;
 
     // The models have no state for entries that the cluster has replaced.
     if Excuse::UncommittedRecovered.applies_if(log_time::term_at(last.0) != Some(term)) {
@@ -178,6 +166,43 @@ async fn recover(mut survivor: Survivor, random: &mut Random) -> Result<(), Fail
     count_event("disaster recoveries compared");
     check_members(&node, member, kept).await?;
     with_node!(node, node => node.shutdown().await);
+    Ok(())
+}
+
+/// Plans and executes a recovery, during or after which the power fails. An interrupted recovery
+/// must be repeatable.
+async fn execute_with_crash(
+    disk: &SimDisk,
+    plan: impl AsyncFn(Arc<dyn Disk>) -> Result<Recovery, RecoverError>,
+    random: &mut Random,
+) -> Result<(), Failure> {
+    let command = calls::Command::default();
+    let attempt = async {
+        let recovery = plan(command.attach(disk)).await?;
+        if !calls::are_numbered() {
+            disk.stop_after(disk.operations() + random.below(OPERATIONS_BEFORE_CUT_MAX));
+        }
+        recovery.execute().await
+    };
+
+    let is_complete = attempt.await.is_ok();
+    if !command.end_if_hit() || is_complete {
+        disk.power_cut();
+    }
+    if is_complete {
+        return Ok(());
+    }
+
+    count_event("disaster recoveries interrupted");
+    match plan(disk.attach()).await {
+        // The first attempt has taken effect.
+        Err(RecoverError::Quorum { .. }) => {}
+        Err(error) => return Err(format!("after an interruption, {error}").into()),
+        Ok(repeated) => {
+            repeated.execute().await?;
+        }
+    }
+    disk.power_cut();
     Ok(())
 }
 

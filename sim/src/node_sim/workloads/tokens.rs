@@ -13,13 +13,13 @@ use crate::common::excuse::Excuse;
 use crate::node_sim::checkers::log_time;
 use crate::node_sim::context::cluster::leader;
 use crate::node_sim::context::disturbances::Disturbances;
+use crate::node_sim::context::findings::may_be_corrupt;
 use crate::node_sim::context::findings::{
     count_event, ensure, has_violation, report, report_violation,
 };
 use crate::node_sim::context::{RunState, limits};
 use crate::node_sim::schedule::call::Call;
 use crate::node_sim::world::member::{Member, configured};
-use crate::node_sim::world::process::may_be_corrupt;
 use crate::node_sim::world::register::Register;
 use holm_runtime::Error;
 use holm_runtime::Node;

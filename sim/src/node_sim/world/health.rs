@@ -7,6 +7,7 @@ use super::host::Host;
 use super::member::{Member, configured};
 use super::network::Net;
 use super::older_builds::is_outdated;
+use super::reports::ReportChecker;
 use super::separate;
 use super::slow_disk::sync_time;
 use crate::common::schedule::Mode;
@@ -83,6 +84,7 @@ pub(crate) async fn monitor(plan: Arc<Plan>, net: Net, members: Rc<Vec<Member>>)
     let mut previous_configurations = Vec::new();
     let mut histories = Histories::default();
     let mut diagnoses = DiagnosisChecker::new(&plan);
+    let mut reports = ReportChecker::new(&plan);
     loop {
         // A membership change may remove the leader or a relay.
         let in_force = configurations::in_force();
@@ -106,6 +108,7 @@ pub(crate) async fn monitor(plan: Arc<Plan>, net: Net, members: Rc<Vec<Member>>)
         members.iter().for_each(sample_applied);
         check_split_alarms(&mut histories, &members);
         diagnoses.sample(&net, &members);
+        reports.sample(&members);
         sleep(plan.sample_interval()).await;
     }
 }

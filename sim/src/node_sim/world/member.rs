@@ -2,6 +2,7 @@
 //! outlive the successive processes that run on it.
 
 use super::any_node::{AnyNode, with_node};
+use super::calls;
 use super::database::Files;
 use super::host::{DiskLatency, Host, HostState, ProcessFault, base_config};
 use super::network::{Net, proxy};
@@ -12,7 +13,7 @@ use crate::common::random::Random;
 use crate::common::schedule::Mode;
 use crate::common::schedule::cluster::SECTOR_BYTES;
 use crate::node_sim::checkers::log_time;
-use crate::node_sim::checkers::{confirmations, initial_version};
+use crate::node_sim::checkers::{confirmations, initial_version, power_cuts};
 use crate::node_sim::context::cluster::record_down;
 use crate::node_sim::context::conditions::{
     is_witness, store_bytes_max, upgrades_automatically, uses_store,
@@ -28,7 +29,7 @@ use holm_runtime::{
     Config, Environment, KeyPair, KeyRing, Node, NodeBuilder, OpenError, PublicKey, Role, Secret,
     Security, Start, StateMachine, StateProblem, Status,
 };
-use holm_wal::{MemoryDisk, SimDisk};
+use holm_wal::{Disk, MemoryDisk, SimDisk};
 use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
@@ -280,6 +281,7 @@ impl Member {
         self.state.incarnation.store(0, Ordering::Relaxed);
         self.state.durable_index.store(0, Ordering::Relaxed);
         configurations::forget(self.node);
+        power_cuts::forget(self.node);
         confirmations::record_loss();
     }
 
@@ -304,10 +306,23 @@ impl Member {
         self.state.host.disk()
     }
 
+    pub(crate) fn file_names(&self) -> Vec<String> {
+        self.disk().attach().list().expect("a new handle works")
+    }
+
+    pub(crate) fn used_bytes(&self) -> u64 {
+        self.disk().attach().used_bytes().expect("a new handle works")
+    }
+
     /// Leaves no free space on the disk.
     pub(crate) fn fill_disk(&self) {
+        self.limit_disk(0);
+    }
+
+    /// Limits the total size of the files.
+    pub(crate) fn limit_disk(&self, capacity_bytes: u64) {
         self.was_full.set(true);
-        self.disk().set_capacity(0);
+        self.disk().set_capacity(capacity_bytes);
     }
 
     /// Cuts the machine's power and replaces its disk by an empty one. Pending jobs of the old disk
@@ -505,12 +520,22 @@ impl MemberState {
         let may_be_slow = self.plan().settings.slow_sync > 0 || self.plan().has_action("slow-disk");
         let env = match self.storage {
             StorageKind::Disk if may_be_slow => {
-                self.host.env_with_disk(with_slow_syncs(self.node, self.host.disk().attach()))
+                self.host.env_with_disk(with_slow_syncs(self.node, self.attach_disk()))
             }
-            StorageKind::Disk => self.host.env(),
+            StorageKind::Disk => self.host.env_with_disk(self.attach_disk()),
             StorageKind::Memory => self.host.env_with_disk(Arc::new(MemoryDisk::new())),
         };
         proxy::configure(env, self.shared.plan.settings.seed, self.node)
+    }
+
+    /// Returns a process's handle to the disk, whose calls may fail, and are checked.
+    fn attach_disk(&self) -> Arc<dyn Disk> {
+        let node = self.node;
+        let disk = self.host.disk();
+        self.host.disk().attach_with(move |method, file| {
+            power_cuts::on_disk_call(node, &disk);
+            calls::on_disk_call(node, &disk, method, file)
+        })
     }
 
     /// Returns the configuration with which the machine joins: its topology contains only the

@@ -10,6 +10,7 @@ mod pipe;
 pub(crate) mod proxy;
 mod relays;
 
+use super::calls;
 use crate::common::random::Random;
 use crate::node_sim::context::disturbances::Disturbances;
 use crate::node_sim::context::findings::count_event;
@@ -228,7 +229,10 @@ impl fmt::Debug for MemberListener {
 impl Network for Port {
     fn dial(&self, address: &str) -> BoxFuture<'_, Stream> {
         let address = address.to_owned();
-        Box::pin(async move { self.net.dial(self.host, &address).await })
+        Box::pin(async move {
+            calls::on_network_call(self.host, "dial")?;
+            self.net.dial(self.host, &address).await
+        })
     }
 
     /// Starts listening on the member's own address. Fails if the member already listens.
@@ -241,7 +245,8 @@ impl Network for Port {
 
         let net = self.net.clone();
         let host = self.host;
-        let result = net.state().hosts.get_mut(&host).expect("the host is a member").listen();
+        let listen = |()| net.state().hosts.get_mut(&host).expect("the host is a member").listen();
+        let result = calls::on_network_call(host, "listen").and_then(listen);
         Box::pin(async move {
             let boot = result?;
             let listener: Listener = Box::new(MemberListener { net, host, boot });
@@ -268,6 +273,9 @@ impl Accept for MemberListener {
             }
         });
 
+        if let Err(error) = calls::on_network_call(self.host, "accept") {
+            return Box::pin(async { Err(error) });
+        }
         if self.net.state().misbehaves_one_in(ACCEPTS_PER_FAILURE) {
             return Box::pin(async { Err(ErrorKind::ConnectionAborted.into()) });
         }

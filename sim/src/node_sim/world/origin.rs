@@ -2,7 +2,7 @@
 //! indexes, revisions and fencing tokens. The founders are restored from the backup of a cluster
 //! whose clock has jumped ahead. Other clusters import a state that has data.
 
-use super::staging;
+use super::{calls, staging};
 use crate::common::excuse::Excuse;
 use crate::common::random::Random;
 use crate::common::schedule::Mode;
@@ -85,23 +85,45 @@ async fn fill(plan: &Plan, founders: &[Member], random: &mut Random) -> Result<(
         return Ok(staging::stage_all(origin, founders, mistake).await?);
     }
 
-    let storage = |founder: &Member| {
-        let env = Environment { clock: Arc::new(wall_clock), ..founder.host.state.env() };
-        (founder.founding_config(), env)
-    };
-    let storages: Vec<_> = founders.iter().map(storage).collect();
-    match origin {
-        Origin::Backup(backup) => {
-            _ = holm_runtime::restore(&backup, backup.cluster(), &storages).await?
+    let command = calls::Command::default();
+    let mut result = origin.restore(founders, wall_clock, &command).await;
+
+    // After an interruption, the operator must begin again with empty storage.
+    if command.end_if_hit() && result.is_err() {
+        for founder in founders {
+            founder.host.state.replace_disk();
         }
-        Origin::Import => {
-            _ = holm_runtime::import_into(imported_state(), IMPORTED_VERSION, &storages).await?
-        }
+        result = origin.restore(founders, wall_clock, &command).await;
     }
-    Ok(())
+    Ok(result?)
 }
 
 impl Origin {
+    /// Runs the command that fills the storage of all founders at once.
+    async fn restore(
+        &self,
+        founders: &[Member],
+        wall_clock: FixedWallClock,
+        command: &calls::Command,
+    ) -> Result<(), RestoreError> {
+        let storage = |founder: &Member| {
+            let disk = command.attach(&founder.disk());
+            let env = Environment { disk, clock: Arc::new(wall_clock), ..founder.host.state.env() };
+            (founder.founding_config(), env)
+        };
+
+        let storages: Vec<_> = founders.iter().map(storage).collect();
+        match self {
+            Self::Backup(backup) => {
+                holm_runtime::restore(backup, backup.cluster(), &storages).await?
+            }
+            Self::Import => {
+                holm_runtime::import_into(imported_state(), IMPORTED_VERSION, &storages).await?
+            }
+        };
+        Ok(())
+    }
+
     /// Runs the staging command on a stopped machine.
     pub(super) async fn stage(
         &self,

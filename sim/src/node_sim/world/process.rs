@@ -8,7 +8,7 @@ use super::any_node::{AnyNode, with_node};
 use super::database;
 use super::host::{CLUSTER_NAME, Exit};
 use super::member::MemberState;
-use super::{older_builds, receiver, separate, staging};
+use super::{calls, older_builds, receiver, separate, staging};
 use crate::common::excuse::Excuse;
 use crate::common::random::Random;
 use crate::common::restart_states::Found;
@@ -18,7 +18,8 @@ use crate::node_sim::checkers::{committed_log, restarts};
 use crate::node_sim::context::cluster::record_down;
 use crate::node_sim::context::conditions::{is_witness, uses_databases, uses_store};
 use crate::node_sim::context::findings::{
-    action_count, count_event, ensure, event_count, now, report, report_violation, trace_note,
+    action_count, count_event, ensure, event_count, may_be_corrupt, now, report, report_violation,
+    trace_note,
 };
 use crate::node_sim::context::state_faults::StateFaults;
 use crate::node_sim::context::{RunState, configurations};
@@ -68,6 +69,7 @@ pub(crate) async fn serve(state: Arc<MemberState>) -> Exit {
         count_event("restart: corrupt log");
     }
 
+    calls::record_start(state.node);
     older_builds::choose(&state);
     let env = state.env();
     if !try_join(&state, &env).await {
@@ -112,13 +114,6 @@ pub(crate) async fn serve(state: Arc<MemberState>) -> Exit {
 pub(crate) const SHUTDOWNS: &str = "graceful shutdowns";
 /// The coverage event of a member that stops because it has lost acknowledged data.
 pub(crate) const ROLLBACK_STOPS: &str = "stops after a rollback";
-
-/// Whether any fault of this run so far may have corrupted a file.
-pub(crate) fn may_be_corrupt() -> bool {
-    ["flip-bit", "misdirect-write", "ignore-syncs"]
-        .into_iter()
-        .any(|keyword| action_count(keyword) > 0)
-}
 
 /// The names of the checkers in this module.
 const NAME: &str = "no member stops by itself";
@@ -278,6 +273,10 @@ impl MemberState {
                 if LOADS_WITHOUT_SPACE.iter().any(|failure| reason.starts_with(failure))
                     && Excuse::LoadNeedsSpace.applies_if(action_count("fill-disk") > 0) => {}
 
+            Stop::Disk(_) if calls::has_failed(self.node) => {
+                count_event("members that a failed call stopped");
+            }
+
             // `is_suspect`: a fault has corrupted the disk, and that fault's task handles the
             // restart.
             Stop::Disk(_) if is_set(&self.is_suspect) => {
@@ -312,6 +311,7 @@ impl MemberState {
             && error.to_string().contains("no storage space")
             && self.database.contents().receipts.is_empty();
         let is_expected = self.is_rightly_refused(&error.to_string())
+            || calls::has_failed(self.node)
             || is_set(&self.has_disk_errors)
             || is_set(&self.is_suspect)
             || Excuse::LoadNeedsSpace.applies_if(is_load_refused);

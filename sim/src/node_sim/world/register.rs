@@ -4,14 +4,16 @@
 //! command.
 
 use super::database::{Connection, Phase};
+use super::separate;
 use crate::checkers::linearizable::OperationKind;
 use crate::common::excuse::Excuse;
 use crate::node_sim::checkers::events::History;
-use crate::node_sim::checkers::outcomes;
 use crate::node_sim::checkers::outcomes::CommandId;
+use crate::node_sim::checkers::{application, outcomes};
 use crate::node_sim::context::builds::Build;
 use crate::node_sim::context::conditions::setting;
 use crate::node_sim::context::findings::report;
+use crate::node_sim::context::running::current_member;
 use crate::node_sim::context::state_faults::StateFaults;
 use crate::node_sim::context::{RunState, limits};
 use holm_runtime::{Applied, Index, Outbox, Position, StateMachine, Table};
@@ -353,6 +355,11 @@ impl StateMachine for Register {
     /// within their TTL remain.
     fn advance(&mut self, position: Position) {
         self.check_batches();
+
+        // Copies and separate clusters have logs of their own.
+        if current_member() != 0 && !separate::is_separate(current_member()) {
+            application::check_advance(self.index, position);
+        }
 
         let is_live = |row: &holm_runtime::TableEntry<'_, u64, Latest>| {
             row.value.is_some_and(|(_, applied_at)| position.time < *applied_at + LATEST_TTL)

@@ -5,7 +5,8 @@
 //! - A member with another file, with none, or with a part of one stops, and no cluster forms.
 //! - The command may be repeated before any start, even on a new disk.
 
-use super::database::has_file;
+use super::calls::{self, Command};
+use super::database::{self, has_file};
 use super::host::ProcessFault::{Kill, PowerCut};
 use super::member::{Member, MemberState};
 use super::origin::{Origin, stage_other_data};
@@ -79,10 +80,17 @@ async fn stage_with_crash(
     trace_note(|| format!("member {} stages a file", member.node));
     let config = member.founding_config();
 
-    let pattern = random.pick(&["", "staged"]);
-    member.disk().stop_after_changes_of(pattern, 1, random.below(OPERATIONS_MAX));
-    let result = origin.stage(&config, &member.host.state.env()).await;
-    member.inject(random.pick(&[Kill, PowerCut]));
+    let command = Command::default();
+    let env = Environment { disk: command.attach(&member.disk()), ..member.host.state.env() };
+    if !calls::are_numbered() {
+        let pattern = random.pick(&["", "staged"]);
+        member.disk().stop_after_changes_of(pattern, 1, random.below(OPERATIONS_MAX));
+    }
+
+    let result = origin.stage(&config, &env).await;
+    if !command.end_if_hit() || result.is_ok() {
+        member.inject(random.pick(&[Kill, PowerCut]));
+    }
     if result.is_ok() {
         return Ok(());
     }
@@ -150,7 +158,11 @@ pub(super) async fn repeat(state: &MemberState, env: &Environment) -> bool {
         return true;
     };
 
-    let has_cause = state.has_disk_errors.load(Ordering::Relaxed) || state.host.disk().is_faulty();
+    // An import reads a database, which may fail too.
+    let has_cause = state.has_disk_errors.load(Ordering::Relaxed)
+        || state.host.disk().is_faulty()
+        || calls::has_failed(node)
+        || error.to_string().contains(database::CRASH);
     ensure(has_cause, "staging can be repeated", || {
         format!("member {node} can't stage the file: {error}")
     });

@@ -98,13 +98,14 @@ impl Observer {
     }
 
     /// Returns a violation that also names the voters, and the members that claim to lead.
+    #[track_caller]
     pub(super) fn violation(&self, checker: &'static str, message: &str) -> Violation {
         let voters = describe::list(1..=self.claims.len());
         let claims = (1..).zip(&self.claims);
         let leaders = claims.filter_map(|(id, term)| Some(format!("{id} in term {}", (*term)?)));
         let leaders = describe::members(leaders);
         let says = format!("{message}; the voters are {voters}, led by {leaders}");
-        Violation { checker, says }
+        Violation::found(checker, says)
     }
 
     /// Returns a new command of at least `bytes` bytes for `member`.

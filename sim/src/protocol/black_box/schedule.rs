@@ -170,7 +170,7 @@ impl<P: Protocol> Run<P> {
         let settings = &self.plan.settings;
         if settings.exact && settings.voters < settings.members {
             let says = format!("`set voters` does not run as written: {NEEDS_HOLM}");
-            return Err(Violation { checker: deviation::CHECKER, says });
+            return Err(Violation::found(deviation::CHECKER, says));
         }
         Ok(())
     }

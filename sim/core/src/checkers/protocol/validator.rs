@@ -172,6 +172,7 @@ impl Validator {
     }
 
     /// Checks that a variable or a message agrees with the specification's state.
+    #[track_caller]
     pub(super) fn require(
         &self,
         me: Id,
@@ -185,6 +186,7 @@ impl Validator {
     /// Reports that `step` of the member `me` breaks `rule`. Replaces each of the specification's
     /// ids, such as `#2`, by the member's node id.
     #[cold]
+    #[track_caller]
     fn violation(&self, me: Id, step: &str, rule: &str) -> Violation {
         let spec::Member { state, commit, disk, .. } = &self.spec.members[me];
         let mut says = format!(
@@ -196,7 +198,7 @@ impl Validator {
         for (id, member) in self.members.iter().enumerate().rev() {
             says = says.replace(&format!("#{id}"), &format!("member {}", member.node));
         }
-        Violation { checker: SPECIFICATION, says }
+        Violation::found(SPECIFICATION, says)
     }
 
     /// Validates everything that a core has done since the previous call.

@@ -71,7 +71,7 @@ impl Deviations {
             return Ok(());
         }
         if self.is_exact && !step.is_optional {
-            return Err(Violation { checker: CHECKER, says: describe(step, reason) });
+            return Err(Violation::found(CHECKER, describe(step, reason)));
         }
 
         // The event has no line number, because a seed and its file give the same trace.

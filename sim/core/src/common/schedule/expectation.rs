@@ -185,7 +185,7 @@ impl Expectation {
         let line = self.line.0.map(|line| format!("line {line}: ")).unwrap_or_default();
         let says = format!("{line}`{self}` fails at {}: {failure}", TIME.unit.format(now));
         if !self.is_optional {
-            return Err(Violation { checker: CHECKER, says });
+            return Err(Violation::found(CHECKER, says));
         }
 
         trace.record(now, || TraceEvent::Note { says: format!("not met: {self}: {failure}") });

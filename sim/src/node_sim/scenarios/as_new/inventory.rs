@@ -1,16 +1,12 @@
 //! [`Inventory`]: what a member holds, and what it reports, in a form that a restart must preserve.
 
-use crate::node_sim::context::activity::{self, Activity};
 use crate::node_sim::context::cluster::knows_failed_disk;
 use crate::node_sim::world::any_node::with_node;
+use crate::node_sim::world::files::is_temporary;
 use crate::node_sim::world::member::Member;
 use holm_runtime::handle::NodeInternals;
 use holm_runtime::{Node, StateMachine, WitnessState};
-use holm_wal::Snapshots;
 use std::collections::{BTreeMap, BTreeSet};
-
-/// Parts of the names of files that exist only during a procedure.
-const TEMPORARY_FILES: [&str; 3] = ["spool-", "receiving-", ".holm.new"];
 
 pub(super) struct Inventory {
     member: u64,
@@ -89,14 +85,8 @@ pub(super) fn find_leftover(member: &Member) -> Option<String> {
         return Some(format!("member {id} reports an active witness"));
     }
 
-    // A crash can undo the removal of a snapshot, which the next save repeats.
-    let has_saved = activity::has_occurred_since_start(id, Activity::Snapshot);
-    let is_surplus = |(kind, count): &(String, usize)| {
-        TEMPORARY_FILES.iter().any(|part| kind.contains(part))
-            || has_saved && kind.starts_with("snapshot") && *count > Snapshots::KEPT
-    };
-    let (kind, count) = count_files(member).into_iter().find(is_surplus)?;
-    Some(format!("member {id} has {count} {kind}"))
+    let name = member.file_names().into_iter().find(|name| is_temporary(name))?;
+    Some(format!("member {id} has the file `{name}`"))
 }
 
 /// Counts a member's tasks by the line of Holm that has spawned them.
@@ -122,7 +112,7 @@ fn count_files(member: &Member) -> BTreeMap<String, usize> {
     let is_word = |part: &&str| !part.contains(|character: char| character.is_ascii_digit());
 
     // After an interrupted save, `NAME.new` is the newer copy of a record, and a restart keeps it.
-    let files = member.disk().duplicate().attach().list().expect("the duplicate has no faults");
+    let files = member.file_names();
     let names = files.iter().map(|name| match name.split_once('.') {
         Some((record, "new")) => record,
         _ => name,

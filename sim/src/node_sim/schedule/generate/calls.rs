@@ -30,6 +30,13 @@ const SESSION_AGE_MICROS: u64 = 2_500_000;
 /// The times after a restart at which a revoked token is presented.
 const AFTER_RESTART_MICROS: [u64; 3] = [2_000, 10_000, 30_000];
 
+/// The state machine that the members replicate.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum State {
+    Registers,
+    Store,
+}
+
 struct Generator {
     random: Random,
     members: u64,
@@ -41,22 +48,26 @@ struct Generator {
 impl Plan {
     /// Adds calls, and turns some or all of the register requests into calls.
     pub(super) fn add_calls(&mut self) {
+        let mut generator = Generator::new(self);
+
+        // The closing scenario of a wide-area plan needs registers.
+        let uses_store = generator.random.one_in(STORE_SHARE) && !self.is_wide_area();
+        self.add_calls_with(generator, if uses_store { State::Store } else { State::Registers });
+    }
+
+    /// Like [`add_calls`](Self::add_calls), for members that replicate `state`.
+    pub(super) fn add_calls_for(&mut self, state: State) {
+        self.add_calls_with(Generator::new(self), state);
+    }
+
+    fn add_calls_with(&mut self, mut generator: Generator, state: State) {
         const SHUTDOWNS_MAX: u64 = 3;
         const BATCHES_MAX: u64 = 8;
         const OVERLOADED_PROPOSALS: u64 = 4;
         const REMOTE_CALLS_MAX: u64 = 3;
         const REMOTE_COMMANDS: u64 = 6;
 
-        let mut generator = Generator {
-            random: Random::new(self.settings.seed, streams::CALLS),
-            members: self.settings.members,
-            faults_end: self.settings.faults_end,
-            last_client: FIRST_CLIENT,
-            added: Actions::new(),
-        };
-
-        // The closing scenario of a wide-area plan needs registers.
-        let uses_store = generator.random.one_in(STORE_SHARE) && !self.is_wide_area();
+        let uses_store = state == State::Store;
         if uses_store {
             generator.use_store(self);
         } else {
@@ -97,6 +108,16 @@ impl Plan {
 }
 
 impl Generator {
+    const fn new(plan: &Plan) -> Self {
+        Self {
+            random: Random::new(plan.settings.seed, streams::CALLS),
+            members: plan.settings.members,
+            faults_end: plan.settings.faults_end,
+            last_client: FIRST_CLIENT,
+            added: Actions::new(),
+        }
+    }
+
     fn new_client(&mut self) -> u64 {
         self.last_client += 1;
         self.last_client

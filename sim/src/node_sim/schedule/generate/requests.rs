@@ -89,7 +89,7 @@ const CONSUMERS: u64 = 3;
 
 /// Generates actions that issue one-time tickets. Each is followed by several clients that race to
 /// present the ticket, sometimes at 90% of its TTL. Times are in microseconds.
-fn tickets(plan: &Plan, random: &mut Random) -> Actions {
+pub(super) fn tickets(plan: &Plan, random: &mut Random) -> Actions {
     const TICKETS: RangeInclusive<u64> = 2..=8;
     const TTLS_MS: [u64; 4] = [1_000, 1_000, 2_000, 60_000];
     const SPREADS_MICROS: [u64; 3] = [1_000, 50_000, 1_000_000];
@@ -122,7 +122,7 @@ const CLAIMANTS: RangeInclusive<u64> = 20..=22;
 
 /// Generates consecutive claims for each claimant, on only one or two keys so that the claimants
 /// compete. Times are in microseconds.
-fn claims(plan: &Plan, random: &mut Random) -> Actions {
+pub(super) fn claims(plan: &Plan, random: &mut Random) -> Actions {
     const START_SPREAD_MICROS: u64 = 500_000;
     const TTLS_MS: [u64; 4] = [100, 200, 400, 1_000];
     const HOLD_MICROS: RangeInclusive<u64> = 100_000..=1_500_000;
@@ -153,7 +153,7 @@ const KEY_ROTATOR: u64 = 33;
 
 /// Generates the requests of the session token workload, with their times in microseconds: session
 /// updates (`UpdateSession`), logouts and key rotations.
-fn sessions(plan: &Plan, random: &mut Random) -> Actions {
+pub(super) fn sessions(plan: &Plan, random: &mut Random) -> Actions {
     const START_SPREAD_MICROS: u64 = 300_000;
     const GAP_MICROS: RangeInclusive<u64> = 10_000..=400_000;
     const ROTATIONS: RangeInclusive<u64> = 1..=8;
@@ -187,7 +187,7 @@ fn sessions(plan: &Plan, random: &mut Random) -> Actions {
 const BACKUP_CLIENT: u64 = 40;
 
 /// Generates two to six backups at random times and members.
-fn backups(plan: &Plan, random: &mut Random) -> Actions {
+pub(super) fn backups(plan: &Plan, random: &mut Random) -> Actions {
     let Settings { faults_end, members, .. } = plan.settings;
     let backup = |random: &mut Random| {
         let at = random.between(1, members);

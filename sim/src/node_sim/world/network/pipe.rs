@@ -355,8 +355,7 @@ impl NetworkState {
         // A lost packet may cause an election, which takes longer than the retransmission.
         disturbances.record_delay(pipe.last_arrival - now);
         if latency > link.usual_latency_max() {
-            let expected_at = pipe.idle_at + link.usual_latency_max();
-            disturbances.record_retransmission(expected_at..pipe.idle_at + latency);
+            disturbances.record_fault();
         }
 
         let mut written = bytes[..count].to_vec();

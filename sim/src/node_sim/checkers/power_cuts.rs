@@ -1,0 +1,85 @@
+//! Checks regularly what a power cut would leave of each disk, without waiting for one.
+//!
+//! Invariant: between any two calls of a disk, the log and the snapshots would open without a
+//! repair, would continue each other, and would have each committed entry that was durable.
+
+use crate::node_sim::context::RunState;
+use crate::node_sim::context::conditions::setting;
+use crate::node_sim::context::findings::{count_event, may_be_corrupt, report};
+use holm_raft_core::{StatusSummary, limit, probe};
+use holm_wal::{Error, Options, SimDisk, Snapshots, Wal};
+use std::collections::BTreeMap;
+
+const NAME: &str = "a power cut would lose nothing";
+
+/// A check reads the whole disk, so only one in this many calls has one. Both numbers are prime, so
+/// that a periodic procedure is checked at each of its steps in turn.
+const CALLS_PER_CHECK: u64 = 53;
+const SHORT_RUN_CALLS_PER_CHECK: u64 = 17;
+
+#[derive(Default)]
+struct Disks {
+    /// The highest index that was both committed and durable on each member's current disk.
+    durable: BTreeMap<u64, u64>,
+    calls: u64,
+}
+
+impl RunState for Disks {}
+
+pub(crate) fn record_iteration(member: u64, status: &StatusSummary) {
+    let index = status.durable.min(status.committed).0;
+    Disks::with(|disks| {
+        let highest = disks.durable.entry(member).or_default();
+        *highest = index.max(*highest);
+    });
+}
+
+/// Forgets the entries of a member whose disk was replaced or reverted.
+pub(crate) fn forget(member: u64) {
+    Disks::with(|disks| disks.durable.remove(&member));
+}
+
+/// Checks the disk of a member before some of its calls.
+pub(crate) fn on_disk_call(member: u64, disk: &SimDisk) {
+    let is_short = setting(|settings| settings.short);
+    let period = if is_short { SHORT_RUN_CALLS_PER_CHECK } else { CALLS_PER_CHECK };
+    let calls = Disks::with(|disks| {
+        disks.calls += 1;
+        disks.calls
+    });
+
+    let durable = Disks::with(|disks| disks.durable.get(&member).copied().unwrap_or(0));
+    if !calls.is_multiple_of(period) || durable == 0 || may_be_corrupt() {
+        return;
+    }
+
+    count_event("disks checked for a power cut");
+    let problem = match unobserved(|| last_index(&disk.after_power_cut(calls))) {
+        Ok(last) if last >= durable => return,
+        Ok(last) => format!("its log would end at entry {last}, although {durable} was durable"),
+        Err(error) => error.to_string(),
+    };
+    report!(NAME, "if member {member} lost its power now, {problem}");
+}
+
+/// Opens a storage, and returns the last index in its log or its snapshot.
+fn last_index(disk: &SimDisk) -> Result<u64, Error> {
+    let options = Options { segment_bytes: Options::SEGMENT_BYTES_MIN };
+    let (_, log) = Wal::open(disk.attach(), options)?;
+    let (_, snapshot, _) = Snapshots::open_checked(disk.attach())?;
+
+    let snapshot = snapshot.map(|snapshot| snapshot.meta);
+    log.check_snapshot(snapshot.as_ref())?;
+    Ok(log.last.index.0.max(snapshot.map_or(0, |meta| meta.last.index.0)))
+}
+
+/// Calls `work`, whose events the other checkers would otherwise take for the member's.
+fn unobserved<T>(work: impl FnOnce() -> T) -> T {
+    let observer = probe::OBSERVER.take();
+    let hooks = limit::HOOKS.take();
+    let result = work();
+
+    probe::OBSERVER.set(observer);
+    limit::HOOKS.set(hooks);
+    result
+}

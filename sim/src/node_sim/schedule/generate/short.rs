@@ -1,0 +1,193 @@
+//! Generates short plans, each with one procedure that writes files, or with one workload.
+//!
+//! A mixed run spends most of its time on what is unrelated to any given rare state. A short run
+//! has three or four members, lasts about a second, and lowers limits to their smallest values.
+//! Times are in microseconds.
+
+use super::calls::State;
+use super::faults::random_action;
+use super::features::Feature;
+use super::requests::{self, random_requests};
+use crate::common::outage;
+use crate::common::random::Random;
+use crate::common::schedule::Mode;
+use crate::common::schedule::actions::AnyAction;
+use crate::common::units::{MILLISECOND, SECOND};
+use crate::node_sim::schedule::topologies::Shape;
+use crate::node_sim::schedule::{Action, Class, Plan, Release, STATE_VERSION, Settings};
+use crate::node_sim::schedule::{Voters, streams};
+
+const FOUNDERS: u64 = 3;
+const FAULTS_END: u64 = SECOND;
+/// The time at which a procedure begins, once the log has some entries.
+const BEGINNING: u64 = 300 * MILLISECOND;
+/// Long enough for an election, and for two snapshots of the other members.
+const ABSENCE: u64 = 500 * MILLISECOND;
+/// The client of a procedure's own requests.
+const OPERATOR: u64 = 40;
+
+/// Adds the steps of a procedure or a workload to a plan that has writes and reads.
+type Addition = fn(&mut Plan, &mut Random);
+
+/// The procedures that write files, by name. Each plan also appends entries, takes snapshots and
+/// compacts its logs.
+pub(crate) const PROCEDURES: [(&str, Addition); 11] = [
+    ("formation", |plan, _| plan.settings.faults_during_formation = true),
+    ("restore", Plan::add_staged_restore),
+    ("join", Plan::add_join),
+    ("snapshot and compaction", |plan, _| plan.settings.snapshot_entries = 3),
+    ("install", |plan, random| {
+        plan.add(BEGINNING, Action::Kill { member: founder(random), lasting: ABSENCE });
+    }),
+    ("truncation", |plan, _| plan.add(BEGINNING, Action::IsolateLeader { lasting: ABSENCE })),
+    ("recovery", |plan, random| {
+        plan.add(BEGINNING, Action::BackUp { client: OPERATOR, at: founder(random) });
+    }),
+    ("repair of a log", |plan, random| {
+        plan.add(BEGINNING + random.below(ABSENCE), Action::CorruptLog { member: founder(random) });
+    }),
+    ("repair of a database", |plan, random| {
+        plan.settings.adversarial_databases = true;
+        plan.add(BEGINNING, Action::LoseDatabase { member: founder(random) });
+    }),
+    ("readmission", |plan, random| {
+        plan.add(BEGINNING, Action::Wipe { member: founder(random), lasting: MILLISECOND });
+    }),
+    ("upgrade", Plan::add_upgrade),
+];
+
+const WORKLOADS: [Addition; 8] = [
+    |plan, _| plan.add_calls_for(State::Store),
+    |plan, _| plan.add_calls_for(State::Store),
+    |plan, _| plan.add_calls_for(State::Registers),
+    |plan, random| plan.add_feature(Feature::Events, 0, random),
+    |plan, random| plan.extend(requests::tickets(plan, random)),
+    |plan, random| plan.extend(requests::claims(plan, random)),
+    |plan, random| plan.extend(requests::sessions(plan, random)),
+    |plan, random| plan.extend(requests::backups(plan, random)),
+];
+
+impl Plan {
+    /// Returns the name of a seed's procedure, and a plan with that procedure and no other fault.
+    /// Consecutive seeds have different procedures.
+    pub(crate) fn with_procedure(seed: u64) -> (&'static str, Self) {
+        let random = &mut Random::new(seed, streams::PLAN);
+        let (name, add) = PROCEDURES[position(seed, PROCEDURES.len())];
+
+        let mut plan = Self::short_cluster(seed, random);
+        add(&mut plan, random);
+        (name, plan.completed())
+    }
+
+    /// Returns a plan with one procedure or one workload, and a few random faults.
+    pub(crate) fn short(seed: u64) -> Self {
+        let random = &mut Random::new(seed, streams::PLAN);
+        let procedures = PROCEDURES.iter().map(|(_, add)| *add);
+        let additions: Vec<_> = WORKLOADS.into_iter().chain(procedures).collect();
+
+        // The faults come first, because some workloads send requests around them.
+        let mut plan = Self::short_cluster(seed, random);
+        plan.add_few_faults(random);
+        additions[position(seed, additions.len())](&mut plan, random);
+        plan.add_failures_and_retries(random);
+        plan.completed()
+    }
+
+    /// Generates a small cluster with writes and reads. Its commands soon fill a segment.
+    fn short_cluster(seed: u64, random: &mut Random) -> Self {
+        let settings = Settings {
+            seed,
+            short: true,
+            faults_end: FAULTS_END,
+            voters: Voters::First(FOUNDERS),
+            // Handshakes are the largest cost of a short run.
+            encrypted: random.one_in(4),
+            tick: 30 * MILLISECOND,
+            election_ticks: 6,
+            heartbeat_ticks: 2,
+            snapshot_entries: random.between(5, 10),
+            snapshot_chunk_bytes: random.logarithmic(200..=4_000),
+            padding: 400,
+            ..Settings::default()
+        };
+
+        let mut plan = Self { settings, ..Self::default() };
+        plan.place_members(3, Shape::OneIsland, random);
+        if random.one_in(4) {
+            plan.add_witness();
+        }
+        plan.extend(random_requests(&plan, Mode::Within, random));
+        plan
+    }
+
+    /// Adds up to three faults or operator actions of any kind, and in some plans an outage.
+    fn add_few_faults(&mut self, random: &mut Random) {
+        const CLASSES: [Class; 4] = [Class::Link, Class::Process, Class::Disk, Class::Operator];
+
+        let links = self.linked_pairs();
+        for _ in 0..random.between(1, 3) {
+            let keywords: Vec<_> = Action::random_keywords(random.pick(&CLASSES)).collect();
+            let action = random_action(random.pick(&keywords), self, &links, random);
+            let lasting = action.duration().unwrap_or(0).min(FAULTS_END);
+            self.add(random.below(FAULTS_END), action.with("lasting", lasting));
+        }
+
+        if random.one_in(3) {
+            let islands: Vec<_> = self.places.iter().map(|place| place.island).collect();
+            let time = random.below(FAULTS_END);
+            let faults = outage::generate(&islands, "hang", random);
+            self.steps.extend(faults.into_iter().map(|fault| (time, fault)));
+        }
+    }
+
+    fn completed(mut self) -> Self {
+        self.settings.adversarial_databases = self.uses_databases();
+        for (_, step) in &mut self.steps {
+            step.normalize();
+        }
+        self.steps.sort();
+        self
+    }
+
+    fn add_staged_restore(&mut self, random: &mut Random) {
+        self.add_feature(Feature::Restore, 0, random);
+        self.settings.faults_during_formation = true;
+    }
+
+    /// Adds a machine beside member 1, which joins with a ticket or is added by the operator.
+    fn add_join(&mut self, random: &mut Random) {
+        let member = FOUNDERS + 1;
+        self.settings.members = member;
+        self.places.push(self.places[0]);
+
+        let action =
+            if random.one_in(3) { Action::Add { member } } else { Action::Join { member } };
+        self.add(BEGINNING, action);
+    }
+
+    /// Upgrades all members from older builds, and then the version of their state.
+    fn add_upgrade(&mut self, random: &mut Random) {
+        const INTERVAL: u64 = 200 * MILLISECOND;
+
+        self.settings.older_builds = true;
+        let state_version = STATE_VERSION.into();
+        for member in 1..=FOUNDERS {
+            let release = Release::Current;
+            let upgrade = Action::Upgrade { member, release, state_version, lasting: MILLISECOND };
+            self.add(member * INTERVAL - INTERVAL / 2, upgrade);
+        }
+
+        let raise = Action::RaiseVersion { client: OPERATOR, state_version, at: founder(random) };
+        self.add(FOUNDERS * INTERVAL + INTERVAL, raise);
+    }
+}
+
+/// Picks a founder that has data. The last one may be the witness.
+const fn founder(random: &mut Random) -> u64 {
+    random.between(1, FOUNDERS - 1)
+}
+
+/// Returns the position that a seed selects in a list whose items take turns.
+fn position(seed: u64, count: usize) -> usize {
+    usize::try_from(seed % count as u64).expect("below the count")
+}

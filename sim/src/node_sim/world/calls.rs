@@ -1,0 +1,219 @@
+//! Fails the calls that members and operators make of their disks and their network, or crashes the
+//! caller there. This module has no list of methods, so it covers a new one as it is.
+//!
+//! The setting `call_fault` hits the call with a given number. The action `fail-calls` fails some
+//! kinds of calls once each.
+
+use crate::common::random::Random;
+use crate::node_sim::context::RunState;
+use crate::node_sim::context::conditions::setting;
+use crate::node_sim::context::disturbances::Disturbances;
+use crate::node_sim::context::findings::{count_action, count_event, trace_note};
+use crate::node_sim::schedule::enumeration::NumberedCall;
+use crate::node_sim::schedule::{CallFault, streams};
+use holm_wal::{Disk, SimDisk};
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::rc::Rc;
+use std::sync::{Arc, Mutex};
+use tokio::sync::Notify;
+
+/// The keyword under which each failed call is counted.
+pub(crate) const FAILED_CALL: &str = "fail-calls";
+/// `fail-calls` chooses one in this many kinds of calls. With more, a frequent kind would always
+/// stop the member before it reaches a rare one.
+const FAILING_KINDS_ONE_IN: u64 = 8;
+
+#[derive(Default)]
+struct Calls {
+    /// Whether the members' calls get numbers at this stage of the run.
+    is_numbering: bool,
+    last_number: u64,
+    /// The active `fail-calls` of each member.
+    failures: BTreeMap<u64, Failures>,
+    /// The members whose current process has had a call fail.
+    failed: BTreeSet<u64>,
+    /// The member that has reached the call at which it crashes.
+    crashing: Option<u64>,
+    crash_notifier: Rc<Notify>,
+}
+
+impl RunState for Calls {}
+
+struct Failures {
+    seed: u64,
+    failed_kinds: BTreeSet<String>,
+}
+
+/// Returns whether the plan has a `call_fault`, which takes the place of random interruptions.
+pub(crate) fn are_numbered() -> bool {
+    setting(|settings| settings.call_fault) != CallFault::None
+}
+
+/// Numbers the members' calls during `work`, if the plan has a `call_fault`.
+pub(crate) async fn number_during(work: impl Future<Output = ()>) {
+    Calls::with(|calls| calls.is_numbering = are_numbered());
+    work.await;
+    Calls::with(|calls| calls.is_numbering = false);
+}
+
+/// Fails some kinds of a member's calls during `work`, which `seed` chooses. Returns whether any
+/// call has failed.
+pub(crate) async fn fail_during(member: u64, seed: u64, work: impl Future<Output = ()>) -> bool {
+    let failures = Failures { seed, failed_kinds: BTreeSet::new() };
+    Calls::with(|calls| calls.failures.insert(member, failures));
+    work.await;
+
+    let failures = Calls::with(|calls| calls.failures.remove(&member));
+    failures.is_some_and(|failures| !failures.failed_kinds.is_empty())
+}
+
+/// Waits until a member reaches the call at which it crashes, and returns that member. Its disk has
+/// stopped by then.
+pub(crate) async fn next_crash() -> u64 {
+    Calls::with(|calls| Rc::clone(&calls.crash_notifier)).notified().await;
+    Calls::with(|calls| calls.crashing).expect("it is set before the notification")
+}
+
+pub(super) fn record_start(member: u64) {
+    Calls::with(|calls| calls.failed.remove(&member));
+}
+
+/// Returns whether a call has failed in the member's current process, which may therefore stop.
+pub(crate) fn has_failed(member: u64) -> bool {
+    Calls::with(|calls| calls.failed.contains(&member))
+}
+
+/// Decides the result of a member's call of its disk.
+pub(super) fn on_disk_call(
+    member: u64,
+    disk: &SimDisk,
+    method: &'static str,
+    file: &str,
+) -> io::Result<()> {
+    let Some(fault) = choose_fault(member, method, file) else { return Ok(()) };
+
+    Calls::with(|calls| {
+        calls.failed.insert(member);
+        if fault != CallFault::Error {
+            calls.crashing = Some(member);
+            calls.crash_notifier.notify_one();
+        }
+    });
+    inject(fault, disk, method)
+}
+
+/// Decides the result of a member's call of its network.
+pub(super) fn on_network_call(member: u64, method: &'static str) -> io::Result<()> {
+    if choose_fault(member, method, "").is_none() {
+        return Ok(());
+    }
+
+    // A member outlasts a failed connection, but can't run without its listener.
+    if method == "listen" {
+        Calls::with(|calls| calls.failed.insert(member));
+    }
+    Err(failure())
+}
+
+fn choose_fault(member: u64, method: &'static str, file: &str) -> Option<CallFault> {
+    let is_numbering = Calls::with(|calls| calls.is_numbering);
+    if is_numbering && let Some(fault) = number_call(&format!("member {member}"), method, file) {
+        return Some(fault);
+    }
+
+    let kind = Calls::with(|calls| {
+        let Failures { seed, failed_kinds } = calls.failures.get_mut(&member)?;
+        let kind = NumberedCall { number: 0, caller: "", method, file }.kind();
+        let stream = crc32fast::hash(kind.as_bytes()).into();
+        let is_chosen = Random::new(*seed, stream).one_in(FAILING_KINDS_ONE_IN);
+        (is_chosen && failed_kinds.insert(kind.clone())).then_some(kind)
+    })?;
+
+    trace_note(|| format!("a call of {kind} fails on member {member}"));
+    record_fault();
+    Some(CallFault::Error)
+}
+
+/// Gives a call the next number. Returns the plan's fault if it hits that call.
+fn number_call(caller: &str, method: &str, file: &str) -> Option<CallFault> {
+    let number = Calls::with(|calls| {
+        calls.last_number += 1;
+        calls.last_number
+    });
+    trace_note(|| NumberedCall { number, caller, method, file }.to_string());
+    if number != setting(|settings| settings.faulty_call) {
+        return None;
+    }
+
+    trace_note(|| "that call meets the planned fault".to_owned());
+    count_event("faults at a numbered call");
+    record_fault();
+    Some(setting(|settings| settings.call_fault))
+}
+
+fn record_fault() {
+    count_action(FAILED_CALL);
+    Disturbances::of_run().record_fault();
+}
+
+/// Makes the call that `disk` is about to perform fail. For a crash, all later changes fail too.
+fn inject(fault: CallFault, disk: &SimDisk, method: &str) -> io::Result<()> {
+    if fault != CallFault::Error {
+        // Each repetition would otherwise lose the same share of the unsynced data.
+        let call = setting(|settings| settings.faulty_call);
+        disk.reseed(Random::new(call, streams::FAILING_CALLS).next());
+
+        // A creation has steps of its own, so its crash may leave a short file.
+        let is_within = method == "create" && fault != CallFault::Kill;
+        disk.stop_after(disk.operations() + u64::from(is_within));
+        return Ok(());
+    }
+
+    // A failed sync also loses its data, which only the disk can simulate.
+    if ["sync", "sync_directory"].contains(&method) {
+        disk.fail_syncs(1);
+        return Ok(());
+    }
+    Err(failure())
+}
+
+fn failure() -> io::Error {
+    io::Error::other("a simulated failure")
+}
+
+/// One run of an operator's command on stopped machines, which the plan's `call_fault` may hit.
+#[derive(Default)]
+pub(crate) struct Command {
+    hit_disk: Arc<Mutex<Option<SimDisk>>>,
+}
+
+impl Command {
+    /// Returns the command's handle to a disk.
+    pub(crate) fn attach(&self, disk: &SimDisk) -> Arc<dyn Disk> {
+        if !are_numbered() {
+            return disk.attach();
+        }
+
+        let hit_disk = Arc::clone(&self.hit_disk);
+        let device = disk.clone();
+        disk.attach_with(move |method, file| {
+            let Some(fault) = number_call("the operator", method, file) else { return Ok(()) };
+            *hit_disk.lock().expect("lock is not poisoned") = Some(device.clone());
+            inject(fault, &device, method)
+        })
+    }
+
+    /// If the fault has hit the command, ends its process in that way, and returns `true`.
+    pub(crate) fn end_if_hit(&self) -> bool {
+        let Some(disk) = self.hit_disk.lock().expect("lock is not poisoned").take() else {
+            return false;
+        };
+
+        match setting(|settings| settings.call_fault) {
+            CallFault::PowerCut => disk.power_cut(),
+            _ => disk.kill(),
+        }
+        true
+    }
+}
