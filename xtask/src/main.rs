@@ -2,6 +2,7 @@
 
 mod compat;
 mod cross;
+mod dead_checks;
 mod dist;
 mod flakey;
 mod fuzz;
@@ -68,6 +69,13 @@ enum Task {
         /// Seeds for the node simulator; the core simulator gets ten times as many.
         #[arg(long, default_value_t = 300)]
         seeds: u64,
+    },
+    /// List the simulators' checks that no mutation and no test has made fail, and fail if there is
+    /// one (20 minutes).
+    DeadChecks {
+        /// Run nothing, and read this file, which earlier runs with `HOLM_SIM_REACHED=FILE` wrote.
+        #[arg(long, value_name = "FILE")]
+        reached: Option<PathBuf>,
     },
     /// Model-check the core with larger bounds (needs minutes, and gigabytes of memory).
     Exhaustive,
@@ -160,6 +168,7 @@ fn main() -> ExitCode {
 
         Task::Fuzz { target, seconds } => fuzz::fuzz(target.as_deref(), seconds),
         Task::SimCoverage { seeds } => sim_coverage::measure(seeds),
+        Task::DeadChecks { reached } => dead_checks::list(reached.as_deref()),
         Task::Exhaustive => exhaustive(),
         Task::Mutants => mutants(),
         Task::Outside => {
