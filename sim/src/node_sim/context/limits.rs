@@ -21,12 +21,12 @@ const MESSAGE_QUEUES: [Limit; 4] =
     [Limit::QueueFrames, Limit::InboundFrames, Limit::ForwardedRequests, Limit::UncommittedBytes];
 
 /// The limits on a number of items. One in bytes may be exceeded by the last item, a replication
-/// window by a probe, and `forwarded_requests_max` applies to proposals and to reads separately.
-const COUNTS: [Limit; 9] = [
+/// window by a probe, and that on outgoing calls by membership requests. `forwarded_requests_max`
+/// applies to proposals and to reads separately.
+const COUNTS: [Limit; 8] = [
     Limit::Claims,
     Limit::IdempotencyKeys,
     Limit::IncomingCalls,
-    Limit::OutgoingCalls,
     Limit::PageKeys,
     Limit::Sessions,
     Limit::Tickets,
