@@ -14,9 +14,10 @@ mod scratch;
 #[path = "simulators/services.rs"]
 mod services;
 
-use holm_sim::{AnySchedule, Tracing};
+use holm_sim::{AnySchedule, Enumeration, Tracing};
 use holm_sim_core::common::schedule::file::ScheduleFile;
 use serde_json::Value;
+use std::collections::BTreeSet;
 use std::path::Path;
 use std::process::{Command, Output};
 
@@ -56,6 +57,74 @@ fn node_sweep_passes_and_is_deterministic() {
         assert!(one.lines().count() > 1_000);
         assert!(one == other, "seed {seed}");
     }
+}
+
+#[test]
+fn short_sweep_passes_and_is_deterministic() {
+    let out = stdout(&["sweep", "--world", "short", "--seeds", "0..19", "--twice"]);
+    assert!(out.ends_with("; 0 failing\n"), "{out}");
+}
+
+/// What shows that each procedure has run: a call on one of its files, or a counted event.
+const PROCEDURES: [(&str, &str); 11] = [
+    ("formation", "create(segment.new)"),
+    ("restore", "by the operator: rename(staged.new)"),
+    ("join", "by member 4: create(segment.new)"),
+    ("snapshot and compaction", ": rename(segment-"),
+    ("install", "rename(receiving-"),
+    ("truncation", "create(history.new)"),
+    ("recovery", "disaster recoveries compared"),
+    ("repair of a log", "restart: corrupt"),
+    ("repair of a database", "remove(database-loading)"),
+    ("readmission", "members let in again"),
+    ("upgrade", "starts of older builds"),
+];
+
+#[test]
+fn enumeration_reaches_each_procedure_and_a_sample_passes() {
+    const FAULTS_PER_PROCEDURE: usize = 6;
+
+    assert_eq!(PROCEDURES.len() as u64, Enumeration::PROCEDURES);
+    let mut faults = BTreeSet::new();
+    for (seed, (expected_name, evidence)) in (0..).zip(PROCEDURES) {
+        let (name, plan) = Enumeration::procedure(seed);
+        let outcome = plan.run(Tracing::Kept).expect("it is built");
+        assert_eq!((name, &outcome.violation), (expected_name, &None));
+        assert!((outcome.trace.text() + &outcome.json()).contains(evidence), "{name}");
+
+        for plan in Enumeration::new(&plan, &outcome).take(FAULTS_PER_PROCEDURE) {
+            let text = plan.text();
+            let saved = AnySchedule::parse(&text).expect("it is valid");
+            let outcome = saved.run(Tracing::Off).expect("it is built");
+            assert_eq!(outcome.violation, None, "{text}");
+            assert_eq!(
+                outcome.coverage.others.get("faults at a numbered call"),
+                Some(&1),
+                "{text}"
+            );
+            faults.extend(
+                text.lines()
+                    .filter_map(|line| line.strip_prefix("set call_fault "))
+                    .map(str::to_owned),
+            );
+        }
+    }
+    assert_eq!(faults.len(), 4, "{faults:?}");
+}
+
+#[test]
+fn enumerate_saves_a_failing_schedule_and_refuses_another_simulator() {
+    let directory = scratch::directory();
+    let out = directory.join("failures").display().to_string();
+    let output = run(&["enumerate", &write_failing_schedule(&directory), "--out", &out]);
+    assert_eq!(output.status.code(), Some(1));
+
+    let replay = run(&["replay", &format!("{out}/enumeration-6-0.schedule")]);
+    assert!(text(&replay.stdout).contains("BROKEN: liveness: "), "{}", text(&replay.stderr));
+
+    let core = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/schedules/core.schedule");
+    let error = text(&run(&["enumerate", core]).stderr);
+    assert!(error.contains("has no calls to enumerate"), "{error}");
 }
 
 #[test]
