@@ -498,9 +498,11 @@ impl Wal {
         let bytes = segment.read(first, size_bytes)?;
 
         for index in indexes.start().0..=indexes.end().0 {
-            let location = self.location(Index(index))?;
+            let mut location = self.location(Index(index))?;
             let start = offset_of(location) - offset_of(first);
             let record = bytes.slice(start..start + entry_record_bytes(location.length));
+
+            bug!(BatchVerifiedAtFirstOffset => location = first);
             let previous = || self.id_before(Index(index));
             let entry = segment.entry(Index(index), location, record, previous)?;
             *budget_bytes = budget_bytes.saturating_sub(entry.weight());

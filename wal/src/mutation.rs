@@ -53,4 +53,10 @@ holm_raft_core::mutations! {
     SyncForgetsTheSealed,
     /// A log that ends before its sync point is treated as intact or torn.
     CommitHintIgnored,
+    /// A salvage refuses a gap that the sync point covers.
+    SalvageIgnoresSyncPoint,
+    /// A salvage takes the last intact record for the end of the log.
+    SalvageOverlooksLostTail,
+    /// A read of several entries verifies each checksum with the offset of the first entry.
+    BatchVerifiedAtFirstOffset,
 }

@@ -161,7 +161,9 @@ impl Raft {
 
         // The positions of two histories are not comparable.
         let is_comparable = !self.core.has_diverged() && !self.core.is_forked(report);
-        if is_comparable && let Some(bound) = report.bounds.get(&self.core.config.me) {
+        let mut own_bound = report.bounds.get(&self.core.config.me);
+        bug!(ReportedRollbackIgnored => own_bound = None);
+        if is_comparable && let Some(bound) = own_bound {
             self.check_own_position(*bound);
         }
         if let Some(connection) = self.core.exchange.connections.get_mut(&from) {
@@ -463,6 +465,9 @@ impl Core {
         connection.response_round = connection.response_round.max(round);
         connection.is_outdated = report.is_some_and(|report| report.kind == Kind::Substitute);
 
+        bug!(DelayedResponseEndsCheck => if let Some(open) = &mut connection.check_round {
+            *open = round;
+        });
         if connection.check_round.is_some_and(|check_round| round >= check_round) {
             exchange.finish_check(from, report);
         }

@@ -209,6 +209,7 @@ impl Log {
         }
 
         self.applying = last;
+        bug!(UnsyncedEntriesNeverApplied => self.applying = self.committed);
         Some(first..=last)
     }
 

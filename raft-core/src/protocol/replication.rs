@@ -344,7 +344,8 @@ impl Core {
             return false;
         }
 
-        let last = self.log.id(end).expect("within the log");
+        let mut last = self.log.id(end).expect("within the log");
+        bug!(AppendEndsInCurrentTerm => last.term = term);
         self.out.send.push(Outbound::Entries { to, term, prev, last, commit });
         progress.on_append_sent(end, commit.min(end), round);
         end > prev.index && !needs_probe

@@ -136,6 +136,8 @@ mutations! {
     AckBeforeDurable,
     /// A member applies entries that are not locally durable.
     ApplyBeyondDurable,
+    /// Entries that are committed before they are locally durable are never applied.
+    UnsyncedEntriesNeverApplied,
     /// A leader serves reads before committing an entry of its own term.
     ReadBeforeOwnTermCommit,
     /// A read is confirmed by a heartbeat round that started before the read.
@@ -200,6 +202,8 @@ mutations! {
     CommitWaitsForHeartbeat,
     /// A leader ignores the limit on appends in flight.
     AppendsExceedWindow,
+    /// The last entry of an append gets the leader's term instead of its own.
+    AppendEndsInCurrentTerm,
     /// After a rejected append, replication restarts at the start of the log.
     RejectionWithoutHint,
     /// Writes in flight still advance the durable index after a snapshot has replaced the log.
@@ -285,6 +289,8 @@ mutations! {
     CongestionIgnored,
     /// The witness campaigns, and the other members vote for it.
     WitnessMayCampaign,
+    /// A membership change turns the witness into a data voter.
+    ChangeForgetsWitness,
     /// The witness receives uncommitted entries on standby.
     StandbyWitnessGetsUncommitted,
     /// An active witness receives entries that no data voter holds durably.
@@ -305,10 +311,16 @@ mutations! {
     MatchIndexesIgnored,
     /// A member continues although a peer remembers what it has lost.
     OwnRollbackIgnored,
+    /// A member does not compare its position with the bound in a peer's report.
+    ReportedRollbackIgnored,
+    /// A member continues its campaign or its leadership after it has detected its rollback.
+    RollbackKeepsRole,
     /// A term that a reverted member has entered hides its loss in an earlier one.
     NewTermHidesRollback,
     /// A peer passes its check although it is behind its bound.
     PeerRollbackIgnored,
+    /// A response to an earlier request is checked against a newer bound.
+    DelayedResponseEndsCheck,
     /// Election messages count before the peers have reported.
     ElectionSkipsReports,
     /// A member helps to elect a log that lacks an entry that a peer has reported as committed.

@@ -1,5 +1,6 @@
 //! The steps of a membership change, and the configuration that results from them (thesis §4).
 
+use crate::mutation::bug;
 use crate::vocabulary::{Configuration, Index, Leave, Member, MemberRole, NodeId};
 use alloc::collections::BTreeMap;
 use core::fmt;
@@ -256,7 +257,8 @@ impl Configuration {
     /// Returns a configuration of `members`, which keeps this configuration's witness unless the
     /// witness is removed.
     fn with_members(&self, members: MemberMap, leave: Leave) -> Self {
-        let witness = self.witness.filter(|node| members.contains_key(node));
+        let mut witness = self.witness.filter(|node| members.contains_key(node));
+        bug!(ChangeForgetsWitness => witness = None);
         Self { members, leave, witness }
     }
 

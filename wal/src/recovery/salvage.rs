@@ -15,7 +15,7 @@ use crate::recovery::discard::{self, parse_discard_marker};
 use crate::recovery::remove_spares;
 use crate::recovery::scan::Scanner;
 use holm_raft_core::limit::{self, Limit};
-use holm_raft_core::{Entry, EntryId, EntryKind, HardState, Index, LogStart, LogTime};
+use holm_raft_core::{Entry, EntryId, EntryKind, HardState, Index, LogStart, LogTime, bug};
 use std::collections::BTreeMap;
 use std::io;
 use std::ops::Range;
@@ -545,7 +545,8 @@ impl<'a> SalvageAnalysis<'a> {
 
         // The log's last records may be gone. The hint file and the snapshot show how far the log
         // has reached, even before an earlier salvage (`lost`).
-        let hinted_last = [point.last, point.lost, hint.committed, snapshot];
+        let mut hinted_last = [point.last, point.lost, hint.committed, snapshot];
+        bug!(SalvageOverlooksLostTail => hinted_last.fill(snapshot));
         analysis.last = hinted_last.into_iter().fold(analysis.last, EntryId::max);
 
         // Raise the term to that of the last entry. If this forgets a vote in that term, no harm is
@@ -559,7 +560,8 @@ impl<'a> SalvageAnalysis<'a> {
     /// last entry as of `sync_position`. A gap that extends beyond that position may hide later
     /// entries or a newer hard state, so the gap is remembered until a later record resolves the
     /// doubt.
-    fn skip_gap(&mut self, gap: &'a Gap, sync_position: u64) {
+    fn skip_gap(&mut self, gap: &'a Gap, mut sync_position: u64) {
+        bug!(SalvageIgnoresSyncPoint => sync_position = 0);
         self.gap_bytes = self.gap_bytes.saturating_add(gap.bytes);
         if gap.positions.end > sync_position {
             self.last_entry_gap = Some(gap);

@@ -161,6 +161,7 @@ impl Raft {
 
         if position.is_behind(bound) && !core.is_rolled_back(me) {
             core.exchange.rollbacks.insert(me, Rollback { bound, position });
+            bug!(RollbackKeepsRole => return);
             self.become_follower(self.core.term, None);
         }
     }
