@@ -143,10 +143,8 @@ impl GuestState {
         guests: Option<&dyn GuestFactory>,
         bytes: &[u8],
     ) -> Result<Self, Violation> {
-        let malformed = || Violation {
-            checker: "snapshots are readable",
-            says: "a snapshot is malformed".to_owned(),
-        };
+        let malformed =
+            || Violation::found("snapshots are readable", "a snapshot is malformed".to_owned());
         let Some(guests) = guests else {
             let machine = Machine::restore(bytes).ok_or_else(malformed)?;
             return Ok(Self { machine, guest: None });
@@ -176,4 +174,18 @@ fn check_round_trip(guest: &dyn Guest, snapshot: &[u8]) -> Check {
             reencoded.len()
         )
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn truncated_snapshot_is_unreadable() {
+        let snapshot = GuestState::initial(None).unwrap().snapshot(0).unwrap();
+        assert!(GuestState::restore(None, &snapshot).is_ok());
+
+        let violation = GuestState::restore(None, &snapshot[..1]).err().unwrap();
+        assert_eq!(violation.checker, "snapshots are readable");
+    }
 }

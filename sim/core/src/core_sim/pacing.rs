@@ -240,3 +240,19 @@ impl Scenario {
 const fn plus_tolerance(value: u64) -> u64 {
     value + value * TOLERANCE_PERCENT / 100
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn site_that_does_not_catch_up_is_reported() {
+        let mut scenario = Scenario::new(Random::new(0, RANDOM_STREAM)).unwrap();
+        scenario.sites.machines[scenario.remote].is_stopped = true;
+        scenario.await_activation().unwrap();
+        assert_eq!(scenario.expect_redundancy(0, WINDOW).unwrap_err().checker, NAME);
+
+        scenario.sites.machines[scenario.remote].is_stopped = false;
+        assert_eq!(scenario.expect_redundancy(0, WINDOW), Ok(()));
+    }
+}
