@@ -5,6 +5,7 @@
 mod browser;
 mod campaign;
 mod check;
+mod checkers;
 mod core;
 mod expectations;
 mod experiments;
