@@ -145,6 +145,58 @@ fn hash_order_in_snapshot_is_detected() {
 }
 
 #[test]
+fn field_that_is_not_restored_is_detected() {
+    #[derive(Clone, Default, Serialize, Deserialize)]
+    struct Unrestored {
+        #[serde(skip_deserializing)]
+        has_applied: bool,
+    }
+    impl Mistake for Unrestored {
+        fn apply(&mut self, bid: u64) -> u64 {
+            self.has_applied = true;
+            bid
+        }
+    }
+
+    let schedule = "holm-schedule 5
+        set exact off
+        set members 1
+        set snapshot_entries 1
+        at 1s put value=1 via=1
+        at 2s kill member=1 for=1s";
+    replay(Auction::<None>::default(), workload(), schedule).unwrap();
+
+    let failed = replay(Auction::<Unrestored>::default(), workload(), schedule).unwrap_err();
+    assert_eq!(failed.violation.checker, "restored as it was", "{failed}");
+}
+
+#[test]
+fn snapshot_that_postcard_does_not_support_is_detected() {
+    #[derive(Clone, Default, Serialize, Deserialize)]
+    struct Flattened {
+        #[serde(flatten)]
+        fields: BTreeMap<String, u64>,
+    }
+    impl Mistake for Flattened {}
+
+    #[derive(Clone, Default, Serialize, Deserialize)]
+    #[serde(untagged)]
+    enum Untagged {
+        #[default]
+        Variant,
+    }
+    impl Mistake for Untagged {}
+
+    for (report, problem) in [
+        (failure_report::<Flattened>(), "can't be encoded"),
+        (failure_report::<Untagged>(), "can't be decoded"),
+    ] {
+        let expected = format!("fails: encoding: the first snapshot {problem}");
+        assert!(report.contains(&expected), "{report}");
+    }
+}
+
+#[test]
 fn panic_and_invariant_failures_replay() {
     let report = failure_report::<Panicking>();
     assert!(report.contains("own assertions: too much: 9"), "{report}");

@@ -1,10 +1,10 @@
 //! Holm's core passes the black-box checkers, and each checker catches a broken protocol.
 
-use holm_sim::Tracing;
 use holm_sim::core_sim::plan::Plan;
 use holm_sim::experiment::{Experiment, Subject};
 use holm_sim::protocol::{self, Holm, Output, Protocol, Setup, check, replay, sweep};
 use holm_sim::trace::TraceEvent;
+use holm_sim::{Tracing, Violation};
 use std::sync::Mutex;
 
 #[test]
@@ -22,6 +22,10 @@ const ALTERS_COMMANDS: u8 = 3;
 const EVERYBODY_LEADS: u8 = 4;
 const PANICS_ON_RESTART: u8 = 5;
 const READS_BEFORE_REPLAY: u8 = 6;
+const COMMITS_TWICE: u8 = 7;
+const FINISHES_OTHER_READ: u8 = 8;
+const TRUNCATES_SNAPSHOT: u8 = 9;
+const RESTORES_OLD_SNAPSHOT: u8 = 10;
 
 /// A minimal protocol with a fixed leader, member 1, which commits what its disk holds.
 struct Primary<const BUG: u8> {
@@ -129,6 +133,75 @@ fn each_checker_catches_a_broken_protocol() {
         caught_by::<Primary<PANICS_ON_RESTART>>("own assertions"),
     ];
     assert!(actions.iter().all(|count| *count <= 5), "{actions:?}");
+}
+
+/// A protocol for a single member without a disk, which restores each snapshot that it takes.
+struct Sole<const BUG: u8> {
+    snapshot: Option<Vec<u8>>,
+}
+
+impl<const BUG: u8> Protocol for Sole<BUG> {
+    const NAME: &'static str = "sole";
+    type Message = ();
+    type Write = ();
+
+    fn start(_: &Setup, _: &[()], _: &mut Output<Self>) -> Self {
+        Self { snapshot: None }
+    }
+
+    fn propose(&mut self, command: Vec<u8>, out: &mut Output<Self>) {
+        out.commit(command.clone());
+        match (BUG, &self.snapshot) {
+            (COMMITS_TWICE, _) => out.commit(command),
+            (RESTORES_OLD_SNAPSHOT, Some(snapshot)) => out.restore(snapshot.clone()),
+            _ => {}
+        }
+    }
+
+    fn start_read(&mut self, number: u64, _: u64, out: &mut Output<Self>) {
+        out.finish_read(if BUG == FINISHES_OTHER_READ { number + 1 } else { number });
+    }
+
+    fn compact(&mut self, mut snapshot: Vec<u8>, out: &mut Output<Self>) -> bool {
+        if BUG == TRUNCATES_SNAPSHOT {
+            snapshot.pop();
+        }
+        out.restore(snapshot.clone());
+        self.snapshot = Some(snapshot);
+        true
+    }
+
+    fn leadership(&self) -> Option<u64> {
+        Some(1)
+    }
+
+    fn tick(&mut self, _: u64, _: &mut Output<Self>) {}
+    fn receive(&mut self, _: u64, (): (), _: &mut Output<Self>) {}
+}
+
+fn run_sole<const BUG: u8>() -> Option<Violation> {
+    let schedule = "holm-schedule 5
+        set members 1
+        at 100ms snapshot member=1
+        at 200ms put value=1 via=1
+        at 300ms read via=1";
+    protocol::run::<Sole<BUG>>(schedule, Tracing::Off).unwrap().violation
+}
+
+#[test]
+fn wrong_commits_reads_and_restores_are_reported() {
+    assert_eq!(run_sole::<CORRECT>(), None);
+
+    for (violation, checker, phrase) in [
+        (run_sole::<COMMITS_TWICE>(), "validity", "it is already at position 1"),
+        (run_sole::<FINISHES_OTHER_READ>(), "validity", "which no client has started"),
+        (run_sole::<TRUNCATES_SNAPSHOT>(), "snapshots", "which is no member's snapshot"),
+        (run_sole::<RESTORES_OLD_SNAPSHOT>(), "snapshots", "although it has committed 1"),
+    ] {
+        let violation = violation.expect(phrase);
+        assert_eq!(violation.checker, checker, "{violation}");
+        assert!(violation.says.contains(phrase), "{violation}");
+    }
 }
 
 #[test]
@@ -325,7 +398,7 @@ impl<const RESPONSES: usize> Protocol for Echo<RESPONSES> {
 
     fn receive(&mut self, from: u64, (): (), out: &mut Output<Self>) {
         self.0 += 1;
-        assert!(self.0 < 100_000, "the simulator has not ended the exchange");
+        assert!(self.0 < 1_000_000, "the simulator has not ended the exchange");
         for _ in 0..RESPONSES {
             out.send(from, (), 0);
         }
@@ -350,6 +423,14 @@ fn duplicates_of_an_endless_exchange_stay_bounded() {
         link from=1 to=2 latency=2ms jitter=0us";
     let violation = protocol::run::<Echo<1>>(schedule, Tracing::Off).unwrap().violation.unwrap();
     assert!(violation.says.contains("has committed no new command"), "{violation}");
+}
+
+#[test]
+fn endless_exchange_without_delay_violates_liveness() {
+    let schedule = "holm-schedule 5\nset members 2\nlink from=1 to=2 latency=0us jitter=0us";
+    let violation = protocol::run::<Echo<1>>(schedule, Tracing::Off).unwrap().violation.unwrap();
+    assert_eq!(violation.checker, "liveness", "{violation}");
+    assert!(violation.says.contains("exchange messages without end"), "{violation}");
 }
 
 #[test]

@@ -2,6 +2,7 @@
 //! is detected.
 
 mod bank;
+mod counter;
 #[allow(dead_code, reason = "the library's tests use the rest")]
 mod gate;
 mod shop;
