@@ -169,3 +169,34 @@ pub(crate) fn time_at(index: u64) -> u64 {
     // The snapshot of a restored cluster has the time of the following entry.
     Times::with(|times| times.committed.range(index..).next().map_or(0, |(_, (_, time))| *time))
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::node_sim::checkers::failed_checker;
+    use bytes::Bytes;
+    use holm_raft_core::LogTime;
+
+    const EARLIER_MS: u64 = 1_000;
+
+    /// Commits the entries of two leaders, of which the second has measured no time.
+    fn check_new_term(time_ms: u64) -> Option<&'static str> {
+        failed_checker(move || {
+            for (number, time_ms) in [(1, EARLIER_MS), (2, time_ms)] {
+                record_committed(&Entry {
+                    id: EntryId::new(Term(number), Index(number)),
+                    time: LogTime(time_ms),
+                    kind: EntryKind::Command,
+                    data: Bytes::new(),
+                });
+            }
+        })
+    }
+
+    #[test]
+    fn new_term_with_jump_in_log_time_fails() {
+        assert_eq!(check_new_term(EARLIER_MS), None);
+        assert_eq!(check_new_term(EARLIER_MS - 1), Some(FOLLOWS_CLOCK));
+        assert_eq!(check_new_term(EARLIER_MS + 1), Some(FOLLOWS_CLOCK));
+    }
+}

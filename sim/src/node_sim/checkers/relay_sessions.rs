@@ -71,3 +71,30 @@ pub(crate) fn record_reachable(member: u64, peer: u64, boot_id: u64) {
         sessions.superseded.remove(&(member, peer, boot_id));
     });
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::node_sim::checkers::failed_checker;
+
+    const MEMBER: u64 = 1;
+    const PEER: u64 = 2;
+    const EARLIER_BOOT: u64 = 20;
+    const LATER_BOOT: u64 = 10;
+
+    fn accept_after_restart(boot_id: u64) -> Option<&'static str> {
+        failed_checker(move || {
+            for started in [EARLIER_BOOT, LATER_BOOT] {
+                record_start(started);
+                record_reachable(MEMBER, PEER, started);
+            }
+            check_accepted(MEMBER, PEER, boot_id, 0, 0);
+        })
+    }
+
+    #[test]
+    fn frame_of_superseded_boot_fails() {
+        assert_eq!(accept_after_restart(LATER_BOOT), None);
+        assert_eq!(accept_after_restart(EARLIER_BOOT), Some(CURRENT_BOOT));
+    }
+}

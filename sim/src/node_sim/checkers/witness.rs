@@ -72,3 +72,50 @@ pub(crate) fn check_disk(node: u64, disk: &SimDisk) {
         None => {}
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::common::schedule::Mode;
+    use crate::node_sim::checkers::failed_checker;
+    use crate::node_sim::context::conditions;
+    use crate::node_sim::schedule::Plan;
+    use holm_raft_core::{EntryId, Incarnation, Index, MemberId, NodeId, Term};
+
+    /// Calls `check` with the witness of a run, and returns the checker that has failed.
+    fn check_witness(check: impl FnOnce(u64) + Send + 'static) -> Option<&'static str> {
+        failed_checker(move || {
+            let plan = Plan::generate_with_witness(0, Mode::Within);
+            conditions::choose(&plan);
+            check(plan.witness().expect("the plan has a witness"));
+        })
+    }
+
+    fn send(body: Body) -> Option<&'static str> {
+        check_witness(move |witness| {
+            let from = MemberId::new(NodeId(witness), Incarnation(1));
+            check_sent(&Message { from, to: from, term: Term(1), body });
+        })
+    }
+
+    fn store(bytes: &'static [u8]) -> Option<&'static str> {
+        check_witness(move |witness| {
+            let disk = SimDisk::new(0, SimDisk::inline_runner());
+            let file = disk.attach().create_to_fill("log", bytes.len() as u64).unwrap();
+            file.write(0, &[bytes]).unwrap();
+            check_disk(witness, &disk);
+        })
+    }
+
+    #[test]
+    fn request_from_witness_fails() {
+        assert_eq!(send(Body::Appended { matched: Index(1) }), None);
+        assert_eq!(send(Body::PreVote { last: EntryId::default() }), Some(RESPONDS));
+    }
+
+    #[test]
+    fn command_on_disk_of_witness_fails() {
+        assert_eq!(store(b"an entry without data"), None);
+        assert_eq!(store(b"client 1 command 2"), Some(NO_DATA));
+    }
+}

@@ -3,7 +3,7 @@
 
 use super::messages;
 use super::side::Side;
-use crate::checkers::{Check, Violation, describe};
+use crate::checkers::{self, Check, describe};
 use crate::common::excuse::Excuse;
 use crate::node_sim::context::findings::count_event;
 use crate::node_sim::workloads::backups::UNIQUE_INDEXES;
@@ -121,7 +121,7 @@ pub(super) fn ensure(
     checker: &'static str,
     message: impl FnOnce() -> String,
 ) -> Check {
-    if holds { Ok(()) } else { Err(Violation::found(checker, message())) }
+    checkers::ensure(holds.into(), checker, message)
 }
 
 /// Returns whether a key may be shared with the other cluster: it has the shared prefix and no TTL.
@@ -467,5 +467,39 @@ fn is_outcome_correct(
             Excuse::CourierResponseLost.applies_if(local.history > 1 || remote.history > 1)
         }
         _ => false,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use holm_runtime::StateMachine;
+    use holm_runtime::store::Command;
+
+    /// Returns a store in which the valid requests with these suffixes have taken effect in turn.
+    fn store_after(suffixes: &[&str]) -> Store {
+        let mut store = Store::default();
+        for suffix in suffixes {
+            let key = format!("{VALID_PREFIX}1/{suffix}");
+            store.apply(Command::Put { key, value: Bytes::new(), expect: None });
+        }
+        store
+    }
+
+    #[test]
+    fn requests_out_of_order_fail() {
+        let record = |suffixes| ClusterModel::default().record_effects(&store_after(suffixes));
+
+        assert!(record(&["1", "2"]).is_ok());
+        assert_eq!(record(&["2", "1"]).unwrap_err().checker, ONCE_IN_ORDER);
+    }
+
+    #[test]
+    fn new_epoch_without_higher_revision_fails() {
+        let mut model = ClusterModel { store: store_after(&["1"]), ..ClusterModel::default() };
+
+        let check = model.start_history(1, store_after(&["1"]), HistoryCause::NewOrigin);
+
+        assert_eq!(check.unwrap_err().checker, UNIQUE_INDEXES);
     }
 }
