@@ -130,4 +130,5 @@ pub(crate) async fn check_at_end(plan: &Plan, net: &Net, members: &[Member]) {
 
     let seed = plan.settings.seed;
     tokio::join!(biased; backups::check_at_end(seed), lifetimes::check(seed), services);
+    snapshots::check_at_end(seed, members).await;
 }

@@ -245,15 +245,16 @@ async fn check_shutdown<S: StateMachine>(node: &Node<S>) {
         format!("member {id} is still running after its shutdown")
     });
 
-    // A removal or a disk fault may stop the member first, and `process` checks the reason.
-    let reported: Stop = node.stopped().await;
-    ensure(reported.to_string() == stop.to_string(), SHUTDOWN, || {
-        format!("member {id} stopped with \"{stop}\", but then reports \"{reported}\"")
-    });
-
+    // The read comes first, because `stopped` would wait for a member that is still running.
     match node.read_local(|_| ()).await {
         Err(Error::Stopped { .. }) => {}
         Err(error) => report!(SHUTDOWN, "member {id} responds with \"{error}\""),
         Ok(_) => report!(SHUTDOWN, "member {id} serves a read after stopping"),
     }
+
+    // A removal or a disk fault may stop the member first, and `process` checks the reason.
+    let reported: Stop = node.stopped().await;
+    ensure(reported.to_string() == stop.to_string(), SHUTDOWN, || {
+        format!("member {id} stopped with \"{stop}\", but then reports \"{reported}\"")
+    });
 }

@@ -132,11 +132,11 @@ impl NodeClient {
                         return Some(TicketResponse::Refused);
                     }
                     Err(TicketError::Node(error)) => self.check_error(member.node, &error),
-                    Err(other) => report!(
-                        "expected errors",
-                        "member {} rejects a ticket: {other}",
-                        member.node
-                    ),
+                    Err(other) => {
+                        let id = member.node;
+                        report!("expected errors", "member {id} rejects a ticket: {other}");
+                        return None;
+                    }
                 }
             }
 
