@@ -32,7 +32,7 @@ use crate::relay::update_route;
 use crate::shared::Shared;
 use crate::status::Reachability;
 use crate::wake_filter::when_woken;
-use holm_raft_core::NodeId;
+use holm_raft_core::{NodeId, bug};
 use std::future::{Future, pending};
 use std::pin::Pin;
 use std::sync::Arc;
@@ -493,6 +493,7 @@ impl StartHistory {
     /// Returns whether `one` and `other` are different processes of the same member incarnation
     /// whose running times overlap.
     pub(crate) fn are_clones(&self, one: ProcessId, other: ProcessId) -> bool {
+        bug!(RestartTakenForClone => return one != other);
         let find = |process| self.0.iter().find(|start| start.process == process);
         let Some(first) = find(one) else { return false };
         let Some(second) = find(other) else { return false };

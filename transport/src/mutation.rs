@@ -26,4 +26,14 @@ holm_raft_core::mutations! {
     NewAddressClosesLink,
     /// Each member applies only its own `frame_bytes_max`, to both sent and received frames.
     FrameLimitsMustMatch,
+    /// A member dials its own island through the proxy.
+    IslandUsesProxy,
+    /// A tunnel is requested without the credentials.
+    ProxyLoginOmitted,
+    /// An HTTP proxy's error response counts as an open tunnel.
+    ProxyErrorTakenForTunnel,
+    /// An error names the proxy together with its password.
+    ProxyErrorShowsPassword,
+    /// A peer's restart counts as a second process of that peer.
+    RestartTakenForClone,
 }

@@ -16,6 +16,7 @@ mod url;
 
 use crate::network::{BoxFuture, Listener, Network, RelayedFrame, Stream};
 use exceptions::Exception;
+use holm_raft_core::bug;
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -198,7 +199,8 @@ impl Proxy {
     /// Asks the proxy at the other end of `stream` for a tunnel to `target`.
     async fn open_tunnel(&self, stream: &mut Stream, target: &Target) -> Result<(), TunnelError> {
         let Stream { reader, writer, .. } = stream;
-        let credentials = self.credentials.as_ref();
+        let mut credentials = self.credentials.as_ref();
+        bug!(ProxyLoginOmitted => credentials = None);
         match self.protocol {
             Protocol::Http => http::connect(reader, writer, target, credentials).await,
             Protocol::Socks5 => socks::connect(reader, writer, target, credentials).await,
@@ -210,6 +212,9 @@ impl Proxy {
 impl fmt::Display for Proxy {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let scheme = if self.protocol == Protocol::Http { "http" } else { "socks5" };
+        bug!(ProxyErrorShowsPassword => if let Some(login) = &self.credentials {
+            return write!(f, "{scheme}://:{}@{}", login.password.escape_ascii(), self.address);
+        });
         write!(f, "{scheme}://{}", self.address)
     }
 }
@@ -301,7 +306,9 @@ impl Network for ProxiedNetwork {
     }
 
     fn dial_again(&self, address: &str, failures: u64) -> BoxFuture<'_, Stream> {
-        let is_local = self.island.lock().unwrap_or_else(PoisonError::into_inner).contains(address);
+        let mut is_local =
+            self.island.lock().unwrap_or_else(PoisonError::into_inner).contains(address);
+        bug!(IslandUsesProxy => is_local = false);
         if is_local || !self.proxy.applies_to(address) {
             return self.inner.dial_again(address, failures);
         }

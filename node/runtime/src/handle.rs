@@ -291,6 +291,7 @@ impl<S: StateMachine> Node<S> {
     /// simulation, the seed determines the number.
     #[must_use]
     pub fn random(&self) -> u64 {
+        bug!(RandomTakenFromClock => return self.handle.clock.now());
         self.handle.random()
     }
 
@@ -349,6 +350,9 @@ impl<S: StateMachine> Node<S> {
     /// Waits until the member has stopped, and returns the reason. A member also stops when its
     /// tokio runtime is dropped.
     pub async fn stopped(&self) -> Stop {
+        bug!(ShutdownReportedAsFault => if let Stop::Shutdown = self.handle.stopped().await {
+            return Stop::Fault("the driver's task has ended".into());
+        });
         self.handle.stopped().await
     }
 

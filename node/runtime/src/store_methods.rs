@@ -16,6 +16,7 @@ use crate::state::envelope::{Body, Dedup};
 use crate::state::reply::Applied;
 use crate::state::system::claims::{Fence, is_valid_key};
 use bytes::{Buf, Bytes};
+use holm_raft_core::bug;
 use holm_state::codec;
 use holm_state::digest::digest;
 use holm_state::extension::Extension;
@@ -108,6 +109,9 @@ impl Node<Store> {
             Step::Checkpoint { .. } | Step::ReplaceKey { .. } => Extension::Checkpoints,
             _ => Extension::Couriers,
         };
+        bug!(CourierCheckpointsRefused => if needed == Extension::Checkpoints {
+            return Err(Error::OldMember { node: self.id() });
+        });
         let mut supported = self.handle.require(Capability::Extension(needed), &deadline).await?;
         if !supported.includes(Capability::Extension(Extension::AUTOMATIC)) {
             // The newer format may be usable all the same: a restarted member may not have replayed
@@ -128,6 +132,7 @@ impl Node<Store> {
         if !supported.includes(Capability::Extension(Extension::Checkpoints)) {
             command = encode(&step.clone().downgraded())?;
         }
+        bug!(CourierStepTruncated => _ = command.pop());
         self.propose_extension(supported, command, None, dedup, &deadline).await
     }
 
@@ -204,7 +209,7 @@ impl Node<Store> {
         &self,
         supported: Capabilities,
         mut command: Vec<u8>,
-        fence: Option<Fence>,
+        mut fence: Option<Fence>,
         dedup: Dedup,
         deadline: &Deadline,
     ) -> Result<Applied<R>, Error> {
@@ -216,6 +221,8 @@ impl Node<Store> {
             command = upgrade::encode(&command);
         }
 
+        bug!(StoreCommandTruncated => _ = command.pop());
+        bug!(StoreOmitsFence => fence = None);
         let body = match fence {
             Some(fence) => Body::Fenced(fence, command.into()),
             None => Body::Command(command.into()),

@@ -6,8 +6,14 @@ holm_raft_core::mutations! {
     SentBeforeDurable,
     /// The applier swaps the first two commands of a batch.
     AppliedOutOfOrder,
+    /// The last byte of a transaction is lost on its way to the log.
+    StoreCommandTruncated,
     /// A retry omits its idempotency key.
     RetryWithoutItsKey,
+    /// A command with a new idempotency key gets the cached reply of another key.
+    NewKeyGetsOtherReply,
+    /// A batch is proposed without its idempotency key.
+    BatchOmitsItsKey,
     /// A proposal without an idempotency key is retried after an unknown outcome.
     PlainProposalRetried,
     /// A forwarded proposal counts as refused when its leader is lost, and is sent again.
@@ -24,10 +30,14 @@ holm_raft_core::mutations! {
     StoppedWithoutCause,
     /// One read in 50 never reaches the core, and succeeds only when it is retried.
     ReadSometimesLost,
+    /// A follower refuses linearizable reads instead of asking its leader.
+    FollowerRefusesReads,
     /// A changed overview waits as long as an unchanged one.
     ChangedOverviewDelayed,
     /// An unchanged announcement is repeated on every tick.
     AnnouncedOnEveryTick,
+    /// Only the leader announces its timeouts and the state of its disk.
+    FollowersAnnounceNothing,
     /// An idle leader appends an entry every ten ticks.
     ClockEntriesTooFrequent,
     /// A snapshot is taken after every two entries.
@@ -62,10 +72,14 @@ holm_raft_core::mutations! {
     AlarmForgottenOnRestart,
     /// An fsync error is ignored.
     SyncErrorSwallowed,
+    /// The last byte of a courier's step is lost on its way to the log.
+    CourierStepTruncated,
     /// The driver creates a missing segment file on its own thread.
     SegmentCreatedByDriver,
     /// A follower serves a linearizable read at its own commit index, without ReadIndex.
     ReadAtTheOwnCommit,
+    /// A remote client's query is served from the local state, without ReadIndex.
+    RemoteQueryServedLocally,
     /// A read joins a group whose read index was already requested.
     ReadJoinsRequestedGroup,
     /// A snapshot is installed without its table of idempotency keys.
@@ -81,6 +95,8 @@ holm_raft_core::mutations! {
     /// A member treats any configuration that lacks it as its removal, even one from before it
     /// joined.
     OlderRosterBelieved,
+    /// A member stops when a separate cluster describes itself.
+    OtherClusterStopsMember,
     /// A member with a stale log ignores endorsements.
     EndorsementsIgnored,
     /// Members send no introductions through the witness.
@@ -101,6 +117,12 @@ holm_raft_core::mutations! {
     OnlyCallerLearnsOfSplit,
     /// A member keeps reporting another cluster that has stopped.
     SplitAlarmNeverEnds,
+    /// The last temporary file of a database's export is not removed.
+    LastSpoolFileKept,
+    /// A watch that has ended still counts against the limit on watches.
+    WatchSlotLeaks,
+    /// A running member does not compact its log behind a snapshot.
+    LogNeverCompacted,
     /// The members of one cluster describe it with different ids.
     ClusterIdDiffersByMember,
     /// The witness offers its entries for the repair of a log, and the offer is accepted.
@@ -113,12 +135,22 @@ holm_raft_core::mutations! {
     TicketForEverybody,
     /// A ticket can be consumed after it has expired.
     TicketWithoutEnd,
+    /// A used or expired ticket fails with the error for an invalid TTL.
+    RefusedTicketBlamesTtl,
+    /// A withdrawal succeeds, but leaves its ticket valid.
+    WithdrawnTicketStaysValid,
+    /// A ticket's overhead is counted in MiB instead of bytes, so no ticket fits.
+    TicketSizeInWrongUnit,
     /// A member that consumed a ticket is refused when it retries.
     TicketRetryRefused,
     /// A snapshot is installed without the system state.
     SnapshotWithoutOwn,
     /// A claim never expires, so no other client can ever claim the key.
     ClaimNeverEnds,
+    /// `Node::holder` returns the holder's id as that of its member.
+    HolderIdTakenForMember,
+    /// A request for a key that another holder has fails with `Lost` instead of `Taken`.
+    TakenKeyReportedAsLost,
     /// A renewal with a stale token extends the claim of the key's current holder.
     StaleTokenRenews,
     /// A release with a stale token ends the claim of the key's current holder.
@@ -129,12 +161,18 @@ holm_raft_core::mutations! {
     ClaimCountedFromItsAnswer,
     /// `Claim::keep_alive` waits for a renewal in flight after the claim has expired.
     KeepWaitsForRenewal,
+    /// `Claim::keep_alive` renews a claim after half of its duration instead of a third.
+    KeepRenewsLate,
     /// A proposal through a `Leadership` that has ended is forwarded to the new leader.
     DeposedLeaderForwards,
     /// `Node::lead` returns before the entries of earlier terms are applied.
     LeadsBeforeCatchingUp,
+    /// `Leadership::ended` returns only when the member stops.
+    LeadershipOutlivesItsTerm,
     /// A subscription returns only the first of the events that are waiting.
     SubscriptionSkipsBacklog,
+    /// A subscription returns an event only once a later one exists.
+    SubscriptionWithholdsNewest,
     /// A subscription reports a gap if its member has not reached its position yet.
     SubscriptionMistakesLagForGap,
     /// Acknowledged events are no longer available to subscribers.
@@ -161,15 +199,33 @@ holm_raft_core::mutations! {
     MarkOnlyOnceAMinute,
     /// A fence accepts every command.
     FenceLetsAll,
+    /// A fenced write to the store is proposed without its fencing token.
+    StoreOmitsFence,
     /// The leader encrypts with a session key as soon as the key is proposed, before it is
     /// committed.
     KeySealsBeforeItIsCommitted,
     /// A member rejects a token with an unknown key without catching up first.
     UnknownKeyRefused,
+    /// A subject's token holds the subject's epoch in place of the session's state.
+    SealedEpochInsteadOfState,
+    /// Setting up sessions fails on a member without a leader.
+    SessionSetupNeedsLeader,
+    /// Each session key is decrypted under the number of the first one.
+    KeyUnwrappedAsFirst,
+    /// A token whose key was replaced is not marked for resealing.
+    RetiringKeyNeedsNoReseal,
     /// Snapshots omit revocations, so a revocation epoch can decrease.
     SnapshotWithoutRevocations,
+    /// A session key that was replaced counts as unknown when it is revoked.
+    RetiringKeyNotRevocable,
+    /// The revocation of a session key revokes its successor instead.
+    KeyRevocationOffByOne,
     /// A backup's header names a different index than its state has.
     BackupOfAnotherIndex,
+    /// A restore is refused unless it names every member of the topology.
+    RestoreNeedsAllMembers,
+    /// `Node::backup_to` returns the index after that of its file.
+    BackupReportsNextIndex,
     /// A backup omits the table of idempotency keys.
     BackupWithoutRetries,
     /// After a restore, the log continues right after the backup's index.
@@ -198,6 +254,12 @@ holm_raft_core::mutations! {
     SnapshotWithoutVersion,
     /// A command is proposed although the cluster's version is too low for it.
     VersionNotRequired,
+    /// The leader does not raise the version once all members support it.
+    AutomaticUpgradeSkipped,
+    /// `Node::raise_version` requires that all members support a later version too.
+    RaiseNeedsNextVersion,
+    /// `Node::raise_version` stops one version short.
+    VersionRaisedOneShort,
     /// A member knows only the capabilities of its connected peers.
     CapabilitiesForgotten,
     /// An absent voter's confirmation counts although the others could not refuse a downgrade.
@@ -216,8 +278,12 @@ holm_raft_core::mutations! {
     RemovalForgotten,
     /// Watchers are not notified of a change.
     WakeUpLost,
+    /// `Watch::next` discards the result for which a cancelled call was waiting.
+    CancelledWatchLosesResult,
     /// A table that is restored from a snapshot does not rebuild its index of recent changes.
     IndexNotRebuilt,
+    /// A table offers only the changes of its latest revision.
+    TableOffersOnlyLatestChanges,
     /// A watcher treats silence from its member as proof that nothing has changed.
     NoConfirmation,
     /// A prefix deletion leaves no tombstones.
@@ -230,6 +296,10 @@ holm_raft_core::mutations! {
     StoreIgnoresKeepTtl,
     /// A key outlives its expiry time by a millisecond.
     StoreExpiresLate,
+    /// A table stores an expiry time in seconds, and reads it as milliseconds.
+    TableExpiryInWrongUnit,
+    /// The remaining TTL of a key is its expiry time.
+    RemainingTtlIgnoresLogTime,
     /// The store does not tell the leader when its next key expires.
     StoreNeverDue,
     /// A transaction deletes its prefixes despite a conflict.
@@ -254,6 +324,8 @@ holm_raft_core::mutations! {
     RestoreKeepsFencingTokens,
     /// A holder allows only for its own clock's drift.
     ClaimMarginTooSmall,
+    /// A holder adds the margin for clock drift to its claim instead of deducting it.
+    ClaimMarginAdded,
     /// A consumed ticket is dropped at the end of its TTL.
     TicketRetryForgotten,
     /// A revocation is dropped before the revoked sessions have expired.
@@ -262,6 +334,10 @@ holm_raft_core::mutations! {
     ResealExtendsSession,
     /// Another command under the same idempotency key counts as a retry.
     ReusedKeyAccepted,
+    /// A second write to a record returns its own value instead of the first.
+    ExistingRecordIgnored,
+    /// All records are encrypted with the same key.
+    RecordKeyIgnoresName,
     /// A retry fails if its first attempt used another kind of fingerprint.
     EarlierFingerprintRejected,
     /// A recovery omits the last entry of the survivor's log from the state.
@@ -272,6 +348,8 @@ holm_raft_core::mutations! {
     RestoreResetsLogTime,
     /// Tickets stay valid in a new epoch.
     RestoreKeepsTickets,
+    /// The cluster's id, to which sessions are bound, is the same in each epoch.
+    RestoreKeepsSessions,
     /// Two restores of one backup get the same epoch.
     EpochDerivedFromBackup,
     /// Members form a cluster from different staged backups.
@@ -288,16 +366,22 @@ holm_raft_core::mutations! {
     RestoreNotRemembered,
     /// A linearizable backup copies the local state at once.
     BackupSkipsReadIndex,
+    /// A backup waits for an entry after its read index, which an idle cluster never appends.
+    BackupWaitsForNextEntry,
     /// `read_from` does not wait for its index.
     ReadIgnoresIndex,
     /// A deduplicated proposal that is lost in transit waits for its timeout.
     KeyedProposalNotRetried,
     /// The pause before a retry ignores the caller's timeout.
     RetryPauseOverruns,
+    /// A proposal that fails or is cancelled counts as pending for ever.
+    FailedProposalStaysPending,
     /// The witness refuses requests with the wrong error.
     WitnessBlamesItsDisk,
     /// The fault tolerance assumes that a lost member still relays.
     LostWitnessStillRelays,
+    /// The fault tolerance assumes that no follower can be elected.
+    FaultToleranceWithoutLeader,
     /// The fault tolerance assumes that every connected voter has every write.
     LaggingVoterCountsAsCopy,
     /// A witness with a stalled or full disk counts towards a quorum.
@@ -306,6 +390,8 @@ holm_raft_core::mutations! {
     RedundantWithFailedWitness,
     /// A membership change counts every connected voter, whatever the state of its disk.
     ChangeCountsFailedDisk,
+    /// The promotion of a learner is refused as if the learner had not caught up.
+    LearnerAlwaysBehind,
     /// A voter does not tell the learners that its disk has failed.
     LearnerMissesFailedDisk,
     /// The status never shows a stalled disk.
@@ -324,18 +410,50 @@ holm_raft_core::mutations! {
     StaleChangeAccepted,
     /// Writes are admitted beyond the store's size limit.
     StoreLimitIgnored,
+    /// A courier's size still includes the requests and responses that it has dropped.
+    CourierSizeKeepsDropped,
+    /// The store's reported number of keys never falls.
+    StoreUsageKeepsRemovedKeys,
+    /// Writes are refused at half of the store's size limit.
+    StoreLimitHalved,
+    /// Tickets are issued beyond their limit.
+    TicketLimitIgnored,
     /// `Node::snapshot` reports a complete compaction without a quorum.
     SnapshotRequestSkipsCatchUp,
+    /// A requested snapshot waits until one is due anyway.
+    RequestedSnapshotNotStarted,
     /// A call is reported as refused although it was sent.
     SentCallRefused,
+    /// A request for another member's report returns the caller's own.
+    PeerReportIsOwn,
+    /// A response is not sent while the member is serving another call.
+    OverlappingResponseDropped,
+    /// A response is passed to the caller's newest call, whatever its number.
+    ResponseGoesToNewestCall,
     /// A member that is down counts as diverged.
     VerifyRaisesFalseAlarm,
     /// A learner's ticket admits a voter.
     LearnerTicketGrantsVote,
     /// `Node::epoch` returns 0 after a restore.
     EpochNotReported,
+    /// A key's owner is reported as a position among the members instead of an id.
+    OwnerIsPosition,
+    /// A member measures the space on its disk only at its start.
+    SpaceMeasuredOnce,
+    /// The status has the index of the next entry as that of the last one.
+    LastIndexReportedAsNext,
+    /// `Node::members` returns the local configuration at once.
+    MembersSkipReadIndex,
+    /// The effective election timeout is reported in ticks instead of milliseconds.
+    TimeoutReportedInTicks,
+    /// `Node::random` is derived from the clock, so it repeats within a millisecond.
+    RandomTakenFromClock,
     /// `Node::shutdown` returns before the member has stopped.
     ShutdownReturnsEarly,
+    /// A request to a stopped member fails as if it had timed out.
+    StopReportedAsTimeout,
+    /// `Node::stopped` reports a shutdown as a fault.
+    ShutdownReportedAsFault,
     /// Courier rule 1: snapshots omit the couriers' state.
     CourierNotInSnapshots,
     /// Courier rule 2: changes outside the exported prefixes are exported.
@@ -346,12 +464,22 @@ holm_raft_core::mutations! {
     CourierAssumesArrival,
     /// Courier rule 3: a bundle whose only new content is responses is treated as stale.
     CourierSkipsAnswers,
+    /// Courier rule 3: the last response of each chunk is not imported.
+    CourierSkipsLastResponse,
+    /// A checkpoint is refused as if a member were too old for it.
+    CourierCheckpointsRefused,
+    /// Courier rule 3: a chunk that is proposed twice aborts its import.
+    CourierRefusesRepeatedChunk,
     /// Courier rule 4: a bundle is imported although earlier changes are missing.
     CourierIgnoresGap,
     /// Courier rule 4: readers see the keys of each chunk before the whole bundle is imported.
     CourierSwitchesEarly,
     /// Courier rule 5: a repeated request is applied again.
     CourierServesTwice,
+    /// Courier rule 5: an answered request is no longer listed.
+    CourierForgetsAnswered,
+    /// Courier rule 5: every response counts as too large, and is dropped.
+    CourierDropsResponses,
     /// Courier rule 5: a repeated request is applied again after a reset or a removal.
     CourierForgetsServed,
     /// Courier rule 5: requests outside the accepted prefixes take effect.
@@ -362,12 +490,20 @@ holm_raft_core::mutations! {
     CourierIgnoresExpect,
     /// Courier rule 7: an old bundle overwrites newer keys.
     CourierGoesBack,
+    /// Courier rule 7: a repeated bundle is refused as one of an old origin.
+    CourierRefusesRepetition,
     /// Courier rule 8: a recovered cluster keeps its origin.
     CourierIgnoresEpoch,
     /// Courier rule 8: a new origin is accepted without a reset.
     CourierResetsUnasked,
+    /// Courier rule 8: a new origin is refused despite a reset.
+    CourierRefusesReset,
+    /// Courier rule 8: a reset succeeds, but keeps the keys of the previous origin.
+    CourierResetKeepsKeys,
     /// Courier rule 9: a one-way courier accepts requests.
     CourierQueuesOneWay,
+    /// Courier rule 9: a one-way bundle does not build on the last full one.
+    CourierForgetsFullExport,
     /// Courier rule 10: a bundle from any sender key is accepted.
     CourierTrustsStrangers,
     /// Courier rule 10: chunks are proposed before all of them are authenticated.
@@ -384,10 +520,16 @@ holm_raft_core::mutations! {
     CourierExpectsAcrossHistories,
     /// Courier rule 14: a reset replaces the imported history with an older one.
     CourierResetsToOlder,
+    /// Courier rule 14: a bundle that may be older is refused despite `--force`.
+    CourierIgnoresForce,
     /// Courier rule 15: a replaced key counts as unknown.
     CourierForgetsReplacedKey,
+    /// Courier rule 15: a new key discards the imported keys.
+    CourierNewKeyDropsReplica,
     /// Courier rule 16: the import time is taken from the sender's clock.
     CourierTrustsExportTime,
+    /// Courier rule 16: a repeated bundle renews the import time.
+    CourierRepetitionRenewsAge,
     /// A database that ends before its checkpoint is used as it is.
     LostDatabaseAccepted,
     /// A member without its database waits for the leader to send a snapshot.
@@ -420,6 +562,8 @@ holm_raft_core::mutations! {
     ExistingDataNotCopied,
     /// An import omits the version of its data.
     ImportWithoutVersion,
+    /// An import omits the data, so the cluster begins with the initial state.
+    ImportWithoutData,
     /// A new cluster serves requests before it has its founders' state version.
     InitialVersionNotAwaited,
     /// A full retry cache keeps its large replies.
@@ -428,6 +572,8 @@ holm_raft_core::mutations! {
     ImageVersionNotAnnounced,
     /// The driver sleeps through the deadlines of its components.
     HousekeepingDeadlineMissed,
+    /// An idle driver sleeps through the core's deadlines, such as that of a heartbeat.
+    DriverIgnoresCoreDeadline,
     /// The commit hint is synced only at a shutdown.
     CommitHintNotSynced,
     /// A restarted member ignores the revocations beyond its commit hint.
@@ -438,4 +584,12 @@ holm_raft_core::mutations! {
     LostMemberCalledAdmitted,
     /// The diagnosis names the leader instead of the member whose disk has failed.
     DiskProblemBlamedOnLeader,
+    /// The core is not told the member's priority.
+    PriorityNotApplied,
+    /// A leadership transfer returns the current leader as soon as it has begun.
+    TransferReturnsEarly,
+    /// A witness on standby is reported as active.
+    WitnessAlwaysReportedActive,
+    /// A cluster with a witness is never reported as redundant.
+    WitnessRedundancyDenied,
 }

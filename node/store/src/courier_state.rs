@@ -563,6 +563,7 @@ impl<V: Payload, Q: Payload, A: Payload> Courier<V, Q, A> {
         // Forget which revision the remote cluster has (`base`): that bundle may be encrypted for a
         // lost key, and its confirmation may have been forged with a stolen key.
         if format == Format::Extended && policy.key != self.policy.key {
+            bug!(CourierNewKeyDropsReplica => self.imported = Imported::new(self.generation()));
             self.activity.replace_key(self.policy.key, policy.key);
             self.base = None;
         }
@@ -668,6 +669,7 @@ impl<V: Payload, Q: Payload, A: Payload> Courier<V, Q, A> {
     /// courier gets no acknowledgements, so it assumes that a full bundle arrives.
     fn assumes_arrival(&self, manifest: &Manifest) -> bool {
         bug!(CourierAssumesArrival => return true);
+        bug!(CourierForgetsFullExport => return false);
         self.policy.one_way && manifest.is_full()
     }
 

@@ -2,6 +2,7 @@
 
 use super::{Credentials, Target, TunnelError};
 use base64ct::{Base64, Encoding};
+use holm_raft_core::bug;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use zeroize::Zeroizing;
 
@@ -22,6 +23,7 @@ pub(super) async fn connect(
     loop {
         let status = head.read_status().await?;
         if !(100..300).contains(&status) {
+            bug!(ProxyErrorTakenForTunnel => return Ok(()));
             return Err(TunnelError::HttpStatus(status));
         }
 

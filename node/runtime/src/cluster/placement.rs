@@ -6,7 +6,7 @@
 //! every language.
 
 use crate::cluster::member_info::{MemberInfo, MemberKind};
-use holm_raft_core::{Configuration, Index};
+use holm_raft_core::{Configuration, Index, bug};
 use std::cmp::{Ordering, Reverse};
 use std::sync::Arc;
 use xxhash_rust::xxh64::xxh64;
@@ -151,6 +151,7 @@ impl Placement {
                 })
             }
         };
+        bug!(OwnerIsPosition => return best.map(|(_, hash)| hash % self.members.len() as u64));
         best.map(|(member, _)| member.id)
     }
 

@@ -2,7 +2,7 @@
 //! [`MetricsRecorder`], and readers get a [`Metrics`] snapshot. The node's behavior never depends
 //! on its metrics.
 
-use holm_raft_core::Dropped;
+use holm_raft_core::{Dropped, bug};
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -289,6 +289,7 @@ impl PendingProposalGuard<'_> {
 
 impl Drop for PendingProposalGuard<'_> {
     fn drop(&mut self) {
+        bug!(FailedProposalStaysPending => if !self.has_succeeded { return });
         self.recorder.proposals_pending.fetch_sub(1, Ordering::Relaxed);
         if !self.has_succeeded {
             self.recorder.proposals_failed.fetch_add(1, Ordering::Relaxed);

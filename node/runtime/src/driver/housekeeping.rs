@@ -15,7 +15,7 @@ use super::open;
 use super::requests::membership::{postpone_diskless_promotions, readmit_restarted_members};
 use crate::config::stop::Stop;
 use crate::config::time::millis;
-use holm_raft_core::{Input, MemberId, MemberRole, WitnessStatus};
+use holm_raft_core::{Input, MemberId, MemberRole, WitnessStatus, bug};
 
 /// The number of ticks between two scans for expired requests, calls and snapshot transfers.
 const EXPIRY_TICKS: u64 = 64;
@@ -113,6 +113,7 @@ fn size_factor(cx: &Context) -> u64 {
 impl Driver {
     /// Returns the number of ticks up to and including the next one for which the driver wakes.
     pub(super) fn ticks_until_deadline(&self) -> u32 {
+        bug!(DriverIgnoresCoreDeadline => return self.cx.schedule.ticks_until_due());
         // Under load, housekeeping is always due, and the others need not be asked.
         match self.cx.schedule.ticks_until_due() {
             1 => 1,

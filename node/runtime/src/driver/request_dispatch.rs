@@ -15,7 +15,7 @@ use crate::config::stop::Stop;
 use crate::messages::control::{Call, CallError};
 use crate::state::reply::Watcher;
 use bytes::Bytes;
-use holm_raft_core::{Index, NodeId};
+use holm_raft_core::{Index, NodeId, bug};
 use holm_transport::KeyRing;
 use tokio::sync::oneshot;
 
@@ -67,6 +67,8 @@ impl Driver {
             DriverRequest::Describe { from, cluster, reply } => {
                 self.startup.on_description(&mut self.cx, &self.machine, from, &cluster)?;
                 let _ = reply.send(self.peers.split.on_request(&self.cx, from, *cluster));
+                bug!(OtherClusterStopsMember =>
+                    return Err(Stop::Fault("another cluster exists".into())));
             }
             DriverRequest::Membership { request, deadline, reply } => {
                 let Requests { membership, rpc, .. } = &mut self.requests;

@@ -19,7 +19,7 @@ use crate::state::envelope::{Body, Dedup, IdempotencyKey};
 use crate::state::replica;
 use crate::state::system::{Command, SharedState};
 use bytes::Bytes;
-use holm_raft_core::Index;
+use holm_raft_core::{Index, bug};
 use holm_state::digest;
 use holm_state::usage::LimitCause;
 use holm_transport::Secret;
@@ -147,6 +147,7 @@ impl Handle {
                 // This member's estimate of the log time was too old.
                 PutOutcome::Late(log_time) => now = log_time,
                 PutOutcome::Exists => {
+                    bug!(ExistingRecordIgnored => return Ok(value.to_vec()));
                     // If the record has expired in the meantime, try again.
                     if let Some(existing) = self.record(name) {
                         return Ok(existing);
@@ -204,7 +205,8 @@ impl Handle {
 
 /// Derives the key that encrypts a replicated record, from the cluster's secret, if any, and the
 /// caller's `key`.
-fn derive_record_key(secret: Option<&Secret>, key: &[u8]) -> SecretKey {
+fn derive_record_key(secret: Option<&Secret>, mut key: &[u8]) -> SecretKey {
+    bug!(RecordKeyIgnoresName => key = &[]);
     // The labels call a record a "note". Changing them would make stored records unreadable.
     let secret = secret.map(|secret| secret.derive("notes"));
     let secret = secret.as_ref().map_or(&[][..], |secret| &secret[..]);

@@ -156,6 +156,7 @@ impl Handle {
 
     /// Implements [`Node::time_until`].
     pub fn time_until(&self, expiry: Duration) -> Duration {
+        bug!(RemainingTtlIgnoresLogTime => return expiry);
         let now = Duration::from_millis(self.system.capped_now().0);
         expiry.saturating_sub(now).max(Duration::from_millis(1))
     }
@@ -243,6 +244,7 @@ impl Handle {
 
     /// Builds the error for a member that has stopped, with the reason from its status.
     pub(crate) fn stopped_error(&self) -> Error {
+        bug!(StopReportedAsTimeout => return Error::Unavailable { waited: self.request_timeout() });
         let reason = self.status.borrow().stopped.clone();
         Error::Stopped { why: reason.unwrap_or_else(|| "the driver's task has ended".into()) }
     }

@@ -17,8 +17,8 @@ use crate::handle::{Deadline, Handle, Node};
 use crate::health::status::DiskState;
 use crate::state::reply::{ReadAttempt, RequestError, Watcher};
 use crate::state::system::{LogPosition, State};
-use holm_raft_core::Index;
 use holm_raft_core::limit::Limit;
+use holm_raft_core::{Index, bug};
 use shared::{AwaitedRead, Reader};
 use std::any::Any;
 use std::fmt;
@@ -256,6 +256,11 @@ impl Handle {
         let is_local = matches!(mode, ReadMode::Local(_));
         let deadline = Deadline::new(timeout);
 
+        bug!(FollowerRefusesReads =>
+        if !is_local && self.status.borrow().leader != Some(self.id()) {
+            self.pause_before_retry(&deadline).await;
+            return Err(deadline.unavailable());
+        });
         let mut number = 0;
         loop {
             // Each attempt has a short deadline, so that a lost ReadIndex request is repeated well
@@ -421,6 +426,7 @@ impl<S: StateMachine> Node<S> {
         let reservation = budget.reserve(1);
         let reservation = reservation.ok_or(Error::Busy { limit: Limit::Watches.name() })?;
 
+        bug!(WatchSlotLeaks => std::mem::forget(budget.reserve(1)));
         let closure = Some(Closure { select: Box::new(select), last_index: None });
         let requests = self.handle.requests.downgrade();
         Ok(Watch { requests, closure, in_flight: None, _reservation: reservation })
@@ -435,6 +441,9 @@ impl<S: StateMachine, R: Send + 'static> Watch<S, R> {
     /// # Panics
     /// If the closure panics. Later calls return `None`.
     pub async fn next(&mut self) -> Option<R> {
+        bug!(CancelledWatchLosesResult => if self.in_flight.is_some() {
+            poll_fn(|cx| self.poll_next(cx)).await?;
+        });
         if self.in_flight.is_none() {
             let requests = self.requests.upgrade()?;
             let permit = requests.reserve().await.ok()?;

@@ -312,6 +312,7 @@ impl Situation {
         let layout = &self.layout;
         let is_up = |member: usize| {
             bug!(RedundantWithFailedWitness => return true);
+            bug!(WitnessRedundancyDenied => return false);
             self.health[member].is_up
         };
 

@@ -260,6 +260,8 @@ impl Handle {
     pub fn holder(&self, key: &[u8]) -> Option<Holder> {
         self.system.with_state(|state, _| {
             let claim = state.claims.get(key)?;
+            bug!(HolderIdTakenForMember =>
+                return Some(Holder { member: claim.holder, token: claim.token }));
             Some(Holder { member: claim.member, token: claim.token })
         })
     }
@@ -296,10 +298,12 @@ impl<S: StateMachine> Claim<S> {
             Reply::Granted { token } => {
                 let claim = Self::expired(node, Fence { key, token }, duration_ms);
                 claim.lease.extend(requested_at, duration_ms);
+                bug!(ClaimMarginAdded => claim.lease.extend(requested_at, duration_ms * 3 / 2));
                 Ok(claim)
             }
             Reply::HeldByOther { member, token, remaining_ms } => {
                 node.metrics.record_refusal(CredentialKind::Claim);
+                bug!(TakenKeyReportedAsLost => return Err(ClaimError::Lost));
                 Err(ClaimError::Taken { member, token, left: Duration::from_millis(remaining_ms) })
             }
             Reply::Full => Err(ClaimError::Full { limit: CLAIMS_MAX }),
@@ -437,7 +441,8 @@ impl<S: StateMachine> Claim<S> {
     /// until the claim expires.
     async fn renew_until_lost(&self) {
         // The margin is the time that remains on the local lease when a renewal is due.
-        let interval_ms = self.duration_ms / RENEWALS_PER_DURATION;
+        let mut interval_ms = self.duration_ms / RENEWALS_PER_DURATION;
+        bug!(KeepRenewsLate => interval_ms = self.duration_ms / 2);
         let margin = Duration::from_millis(usable_ms(self.duration_ms) - interval_ms);
 
         while self.is_held() {

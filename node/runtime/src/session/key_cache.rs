@@ -4,6 +4,7 @@
 use crate::state::system::SharedState;
 use crate::state::system::keys::WrappedKey;
 use crate::state::system::wrapping::KeyWrapper;
+use holm_raft_core::bug;
 use holm_transport::KeyRing;
 use orion::hazardous::aead::xchacha20poly1305::SecretKey;
 use std::collections::BTreeMap;
@@ -107,8 +108,9 @@ impl KeyCache {
 
     /// Unwraps (decrypts) a session key and adds it to the cache. Evicts cached keys that are older
     /// than all keys in the replicated state.
-    fn unwrap_and_cache(&self, key: u32, wrapped: WrappedKey, key_use: KeyUse) -> Lookup {
+    fn unwrap_and_cache(&self, mut key: u32, wrapped: WrappedKey, key_use: KeyUse) -> Lookup {
         let Some(ring) = self.system.secrets() else { return Lookup::Unusable };
+        bug!(KeyUnwrappedAsFirst => key = 1);
         let Some(bytes) = self.wrapping(&ring).unwrap(key, &wrapped) else {
             return Lookup::Unusable;
         };

@@ -170,7 +170,7 @@ impl<S: StateMachine> Opener<S> {
         };
         let (metadata, state) =
             token.open(&key, context, shared.supported_version).ok_or(OpenFailure::Invalid)?;
-        let key_use = key_use.ok_or(OpenFailure::Invalid)?;
+        let mut key_use = key_use.ok_or(OpenFailure::Invalid)?;
 
         if let Some(stamp) = metadata.subject {
             if shared.system.may_have_revoked(number, Some(Subject(stamp.subject))) {
@@ -188,6 +188,7 @@ impl<S: StateMachine> Opener<S> {
             }
             return Err(OpenFailure::Invalid);
         };
+        bug!(RetiringKeyNeedsNoReseal => key_use = KeyUse::SealAndOpen);
         Ok(Opened { state, left_ms, origin: TokenOrigin { key: number, metadata }, key_use })
     }
 

@@ -311,6 +311,8 @@ impl Sealer {
     /// As for [`seal`](Self::seal).
     pub fn seal_for<T: Serialize>(&self, subject: &[u8], state: &T) -> Result<String, SealError> {
         let subject = self.0.stamp_subject(self.0.subject(subject));
+        bug!(SealedEpochInsteadOfState =>
+            return self.seal_whole(self.0.new_metadata(Some(subject)), &subject.epoch));
         self.seal_whole(self.0.new_metadata(Some(subject)), state)
     }
 

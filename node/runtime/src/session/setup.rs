@@ -6,6 +6,7 @@ use crate::handle::read::{Consistency, ReadOptions};
 use crate::handle::{Deadline, Handle, WeakHandle};
 use crate::state::system::keys::{self, RotationPolicy};
 use crate::state::system::{Command, State};
+use holm_raft_core::bug;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
@@ -33,6 +34,7 @@ pub(super) async fn run(
 
     // A caller may seal a token or rotate the keys next, so wait for what is about to arrive.
     let has_leader = node.with_status(|status| status.leader.is_some());
+    bug!(SessionSetupNeedsLeader => if !has_leader { return Err(deadline.unavailable()) });
     let ready = node.system.wait_for(|state, _| {
         let (key, stored) = state.keys.active()?;
         let has_key = key_cache.can_unwrap(key, stored.wrapped.as_ref()?);

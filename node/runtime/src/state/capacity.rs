@@ -2,7 +2,7 @@
 //! and the growth that this member's writes in flight will add. None of this state is replicated.
 
 use crate::cluster::members::MemberRole;
-use holm_raft_core::quorum;
+use holm_raft_core::{bug, quorum};
 use holm_state::usage::{LimitCause, StoreUsage};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering::{AcqRel, Acquire, Relaxed, Release};
@@ -109,7 +109,8 @@ pub(crate) struct Charge<'a> {
 
 impl Capacity {
     /// Publishes the store's number of keys and size in bytes.
-    pub(crate) fn set_size(&self, keys: u64, bytes: u64) {
+    pub(crate) fn set_size(&self, mut keys: u64, bytes: u64) {
+        bug!(StoreUsageKeepsRemovedKeys => keys = keys.max(self.keys.load(Relaxed)));
         self.keys.store(keys, Relaxed);
         self.bytes.store(bytes, Relaxed);
     }

@@ -131,6 +131,9 @@ impl RetryCache {
     pub(crate) fn find(&mut self, key: &IdempotencyKey, now: LogTime) -> Lookup {
         limit::is_hit(Limit::IdempotencyRetention, self.keys.expire(now) > 0);
         let found = self.keys.get(&SmallBytes::new(&key.bytes));
+        bug!(NewKeyGetsOtherReply => if let Some((_, entry)) = self.keys.first() {
+            return Ok(Some(entry.cached.clone()));
+        });
         bug!(ReusedKeyAccepted => if let Some(entry) = found {
             return Ok(Some(entry.cached.clone()));
         });

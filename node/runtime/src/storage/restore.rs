@@ -276,6 +276,9 @@ fn check_members(members: &[(Config, Environment)]) -> Result<&Config, RestoreEr
         );
     }
 
+    bug!(RestoreNeedsAllMembers => if ids.len() < first.topology.members.len() {
+        return invalid("a member is missing".into());
+    });
     // A member that is left out may be the only relay between the others.
     let mut restored = first.topology.clone();
     restored.members.retain(|member| ids.contains(&member.id));

@@ -130,6 +130,8 @@ impl<K: Ord, V> Table<K, V> {
     /// because the table has not reached `since`. In that case, read everything with
     /// [`iter`](Self::iter) and continue from [`revision`](Self::revision).
     pub fn changes(&self, since: u64) -> Option<impl Iterator<Item = TableEntry<'_, K, V>>> {
+        bug!(TableOffersOnlyLatestChanges =>
+            if since.saturating_add(1) < self.revision { return None });
         if !(self.tombstones.evicted_up_to()..=self.revision).contains(&since) {
             return None;
         }
@@ -208,6 +210,7 @@ impl<K: Ord + Clone + Serialize, V: Clone> Table<K, V> {
     /// of the key clears the expiry time.
     pub fn expire_at(&mut self, key: &K, time: Duration) {
         if self.rows.contains_key(key) {
+            bug!(TableExpiryInWrongUnit => return self.expiry.insert(key.clone(), time.as_secs()));
             self.expiry.insert(key.clone(), expiry_ms(time));
         }
     }

@@ -5,6 +5,7 @@
 //! files. Each full file is mapped and removed, and its space is freed with its last `Bytes`.
 
 use bytes::Bytes;
+use holm_raft_core::bug;
 use holm_wal::{Disk, File};
 use std::io::{self, Write};
 use std::sync::Arc;
@@ -40,6 +41,9 @@ impl Spool {
     /// Returns the written bytes. Fails if the disk has corrupted them, because the caller's
     /// checksum would then cover the corruption.
     pub fn finish(mut self) -> io::Result<Vec<Bytes>> {
+        bug!(LastSpoolFileKept => if let Some((file, used)) = self.current.take() {
+            self.parts.push(file.read(0, usize::try_from(used).map_err(io::Error::other)?)?);
+        });
         self.seal()?;
 
         let mut stored = Xxh64::new(0);

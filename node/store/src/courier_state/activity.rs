@@ -91,6 +91,7 @@ impl<Q: Payload> Activity<Q> {
     /// Keeps the answered request `number`, so that operators can still list the keys that it
     /// changed. `request` has its values removed. Evicts the oldest requests beyond the limits.
     pub(super) fn push_outline(&mut self, number: u64, request: Q) {
+        bug!(CourierForgetsAnswered => return);
         // The queue numbers its items consecutively. If the preceding requests were not kept,
         // restart the queue at `number`.
         let answered = &mut self.outlines;

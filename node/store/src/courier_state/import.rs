@@ -148,6 +148,10 @@ impl<V: Payload, Q: Payload, A: Payload> Couriers<V, Q, A> {
             }
         }
 
+        bug!(CourierRefusesRepeatedChunk =>
+        if progress.as_ref().is_some_and(|status| status.next > Some(number)) {
+            return Err(CourierError::Interrupted);
+        });
         let mut import = match progress {
             // The import is complete, or this chunk is a duplicate.
             Some(status) if status.next.is_none_or(|next| number < next) => return Ok(status),
@@ -227,6 +231,9 @@ impl<V: Payload, Q: Payload, A: Payload> Courier<V, Q, A> {
             (self.has_newer_keys(&manifest) || compares_keys)
                 .then(|| Staged::new(self.imported.clone()))
         } else {
+            bug!(CourierResetKeepsKeys => if self.has_imported() {
+                return ImportStatus { name, ..ImportStatus::default() };
+            });
             // The generation 0 is a placeholder, which `switch` replaces.
             Some(Staged::new(Imported::new(0)))
         };
@@ -252,6 +259,8 @@ impl<V: Payload, Q: Payload, A: Payload> Courier<V, Q, A> {
     /// Records the import time and the checkpoints of a bundle that has no new keys, requests or
     /// replies.
     fn record_bundle_without_changes(&mut self, verification: Verification) {
+        bug!(CourierRepetitionRenewsAge =>
+            self.activity.last_import = Some(verification.record.clone()));
         let is_already_imported = verification.ancestry == Ancestry::Ancestor;
         if is_already_imported {
             return;
@@ -467,9 +476,10 @@ impl<V: Payload, Q: Payload, A: Payload> Courier<V, Q, A> {
     /// If `strip_values` is set, each answered request is kept for operators, without its values.
     fn store_replies(
         &mut self,
-        replies: Vec<(u64, Option<A>)>,
+        mut replies: Vec<(u64, Option<A>)>,
         strip_values: Option<fn(&Q) -> Q>,
     ) -> u64 {
+        bug!(CourierSkipsLastResponse => _ = replies.pop());
         let completed_before = self.open_requests.dropped();
 
         // A member with Holm 0.1.1 may be applying an import without rollback checks too. That
@@ -544,6 +554,7 @@ impl<V: Payload, Q: Payload, A: Payload> Courier<V, Q, A> {
             };
 
             let fits = |reply: &A| encoded_size(reply) as u64 <= Limit::ItemBytes.max();
+            bug!(CourierDropsResponses => self.unconfirmed_replies.push(None); continue);
             // `None` tells the requester that the reply is lost: the request may have been executed
             // earlier, or the reply is too large.
             self.unconfirmed_replies.push(reply.filter(fits));

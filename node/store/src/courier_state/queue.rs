@@ -2,6 +2,7 @@
 //! checkpoints.
 
 use super::Payload;
+use holm_raft_core::bug;
 use holm_state::collections::table::encoded_size;
 use holm_state::collections::tree::Tree;
 use serde::{Deserialize, Serialize};
@@ -54,6 +55,7 @@ impl<T: Payload> Queue<T> {
     pub(super) fn drop_through(&mut self, number: u64) {
         while self.items.first().is_some_and(|(first, _)| *first <= number) {
             let (_, item) = self.items.pop_first().expect("the queue is not empty");
+            bug!(CourierSizeKeepsDropped => continue);
             self.bytes = self.bytes.saturating_sub(encoded_size(&item) as u64);
         }
         self.dropped = self.dropped.max(number);

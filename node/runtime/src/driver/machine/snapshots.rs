@@ -342,6 +342,7 @@ impl SnapshotManager {
 
         let bytes = applier.bytes_since_snapshot();
         let is_due = self.is_due(cx, last, bytes);
+        bug!(RequestedSnapshotNotStarted => if !is_due { return Ok(()) });
         let is_requested = self.requests.iter().any(|(needed, _)| needed.0 > self.index());
         if self.save_state != SaveState::Idle || !(is_due || is_requested) {
             return Ok(());
@@ -572,6 +573,7 @@ impl SnapshotManager {
         applier: &ApplierHandle,
         snapshot: &SnapshotMeta,
     ) {
+        bug!(LogNeverCompacted => return);
         let start = snapshot.log_start();
         let log_bytes = log.wal().bytes();
         let is_needed =

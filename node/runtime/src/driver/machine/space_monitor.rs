@@ -3,6 +3,7 @@
 use crate::cluster::error::Size;
 use crate::driver::context::Context;
 use crate::health::disk_space::DiskSpace;
+use holm_raft_core::bug;
 use holm_wal::Disk;
 use std::io;
 use std::sync::Arc;
@@ -38,6 +39,7 @@ impl SpaceMonitor {
         let now = cx.env.clock.now();
         if now >= self.next_sample_ms {
             self.next_sample_ms = now + SAMPLE_INTERVAL_MS;
+            bug!(SpaceMeasuredOnce => self.next_sample_ms = u64::MAX);
             let (sender, receiver) = oneshot::channel();
             self.job = Some(receiver);
 

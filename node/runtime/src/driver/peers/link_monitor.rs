@@ -85,6 +85,7 @@ impl LinkMonitor {
 
     pub(crate) fn apply_options(&self, cx: &mut Context) {
         cx.raft.step(Input::SetPriority(self.options.priority));
+        bug!(PriorityNotApplied => cx.raft.step(Input::SetPriority(0)));
         if self.options.adaptive_timeouts {
             cx.raft.step(Input::AdaptToLinks(Switch::On));
         } else {
@@ -177,6 +178,7 @@ impl LinkMonitor {
     /// has a leader tells only the leader.
     fn announce(&mut self, cx: &Context) {
         bug!(AnnouncedOnEveryTick => self.sent.clear());
+        bug!(FollowersAnnounceNothing => if !cx.is_leader() { return });
         let announcement = cx.announcement();
         let callers = self.callers(cx);
         let configuration = cx.raft.configuration();
@@ -237,7 +239,8 @@ impl LinkMonitor {
 
     /// Publishes the timeouts of this member and of its peers to the node's handles.
     fn publish(&self, cx: &Context) {
-        let own = cx.raft.announcement();
+        let mut own = cx.raft.announcement();
+        bug!(TimeoutReportedInTicks => own.effective_timeout_millis /= millis(cx.config.tick));
         let peer = |(node, link): (&NodeId, &PeerLink)| {
             let announced = cx.raft.announcement_of(*node);
             PeerTimeouts {

@@ -54,7 +54,10 @@ impl SituationMonitor {
                     || overview.witness.is_none_or(|flags| flags.is_redundant),
             };
 
-            let health = configuration.members().map(|(member, _)| health(member.id)).collect();
+            let mut health: Vec<_> =
+                configuration.members().map(|(member, _)| health(member.id)).collect();
+            bug!(FaultToleranceWithoutLeader =>
+                for member in &mut health { member.is_electable = false });
             Situation { layout: Arc::clone(&self.layout), health, neighbors: Vec::new() }
         })
     }
@@ -98,12 +101,13 @@ pub(super) fn witness_status(
 
     // Only the leader knows whether commits need the witness, and broadcasts that in its overview.
     let flags = overview.and_then(|overview| overview.witness);
-    let state = match flags {
+    let mut state = match flags {
         Some(flags) if flags.is_active => WitnessState::Active,
         Some(_) => WitnessState::Standby,
         None => WitnessState::Unknown,
     };
 
+    bug!(WitnessAlwaysReportedActive => if flags.is_some() { state = WitnessState::Active });
     // The cluster is redundant if, in addition, two sites hold every committed write.
     let redundant =
         flags.map(|flags| flags.is_redundant && situation.is_some_and(Situation::is_redundant));

@@ -30,7 +30,7 @@ use crate::messages::control::Overview;
 use crate::storage::alarm::Alarm;
 use bytes::Bytes;
 use holm_raft_core as raft;
-use holm_raft_core::{MemberId, MemberRole, NodeId};
+use holm_raft_core::{MemberId, MemberRole, NodeId, bug};
 use holm_transport::{PeerStatus, RefusalReason};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -153,7 +153,8 @@ impl Reporter {
             log_role(cx, self.status.borrow().role(), role, &raft_status);
         }
 
-        let last = raft_status.last.index.0;
+        let mut last = raft_status.last.index.0;
+        bug!(LastIndexReportedAsNext => last += 1);
         let leader = raft_status.leader.map(|leader| leader.node.0);
         if leader.is_some() && self.status.borrow().leader != leader {
             cx.metrics.record_leader_change();

@@ -425,6 +425,9 @@ fn change_steps(
     // `Nothing` refuses a change that would have no effect. `standing` is the member's role.
     let no_change = |role: MemberRole| Refusal::Nothing { node, standing: role.into() };
 
+    bug!(LearnerAlwaysBehind => if let Change::Promote { .. } = change {
+        return Err(Refusal::Behind { node });
+    });
     let step = match change {
         // `epoch_of` below stamps a new member's info with the cluster's epoch, the number that
         // identifies the cluster's history.

@@ -9,7 +9,7 @@ use crate::driver::context::Context;
 use crate::messages::control::{Call, CallError, CallNumber, ControlMessage, RpcResponse};
 use bytes::Bytes;
 use holm_raft_core::limit::{self, Limit};
-use holm_raft_core::{MemberId, NodeId};
+use holm_raft_core::{MemberId, NodeId, bug};
 use holm_transport::Transport;
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -219,6 +219,7 @@ impl Rpc {
     /// Sends the application's response to an incoming call.
     pub(crate) fn on_service_response(&mut self, cx: &Context, id: CallId, response: Bytes) {
         self.serving.remove(&id);
+        bug!(OverlappingResponseDropped => if !self.serving.is_empty() { return });
         respond_to_call(cx, id, RpcResponse::Service(Ok(response)));
     }
 
@@ -232,9 +233,10 @@ impl Rpc {
     pub(crate) fn on_call_response(
         &mut self,
         cx: &Context,
-        CallId { member, number }: CallId,
+        CallId { member, mut number }: CallId,
         response: RpcResponse,
     ) {
+        bug!(ResponseGoesToNewestCall => number.number = self.last_number);
         // `number.boot` identifies the process lifetime that made the call, and `number.number` is
         // the call's sequence number within that lifetime.
         let is_expected = |call: &OutgoingCall| number.boot == cx.boot_id && call.to == member.node;

@@ -93,6 +93,7 @@ impl<S: StateMachine> Node<S> {
             result
                 .and_then(|()| writer.flush())
                 .map_err(|error| Error::Write(error.to_string()))?;
+            bug!(BackupReportsNextIndex => return Ok((meta.last.index.next(), writer)));
             Ok((meta.last.index, writer))
         };
         run_blocking(write).await
@@ -199,6 +200,10 @@ impl Handle {
         bug!(BackupSkipsReadIndex => options.consistency = crate::Consistency::Local);
         // The read waits until the local state satisfies the requested consistency.
         self.read_barrier(options).await?;
+        bug!(BackupWaitsForNextEntry => {
+            let applied = self.with_status(|status| status.commit);
+            self.system.wait_for(|_, at| (at.index.0 > applied).then_some(())).await;
+        });
 
         let (reply, response) = oneshot::channel();
         self.send_request(DriverRequest::Copy { reply })?;

@@ -101,6 +101,7 @@ impl Handle {
 
     /// Implements [`Node::members_with`].
     pub async fn members_with(&self, options: ReadOptions) -> Result<Members, Error> {
+        bug!(MembersSkipReadIndex => return self.members_local().await);
         if options.consistency != Consistency::Local {
             // After the read, this member has applied the read index and knows the configuration at
             // that index.
@@ -268,6 +269,7 @@ impl Handle {
         let transfer_deadline = Deadline::new(waited);
         loop {
             let leader = self.status().borrow().leader;
+            bug!(TransferReturnsEarly => if let Some(leader) = leader { return Ok(leader) });
             let is_new_leader = |leader: &u64| match to {
                 Some(to) => *leader == to,
                 None => old_leader.is_some_and(|old_leader| *leader != old_leader),

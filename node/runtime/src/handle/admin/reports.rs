@@ -10,6 +10,7 @@ use crate::health::diagnosis::{Diagnosis, Survey, Verdict};
 use crate::health::report::{ClusterReport, MemberReport, MemberResponse};
 use crate::health::status::Status;
 use crate::messages::control::{Call, CallError};
+use holm_raft_core::bug;
 use holm_state::machine::STORE_NAME;
 use std::sync::PoisonError;
 use std::time::{Duration, UNIX_EPOCH};
@@ -93,6 +94,7 @@ impl Handle {
 
     /// Requests the report of the member `to`. The error is a message for operators.
     pub async fn peer_report(&self, to: u64, timeout: Duration) -> Result<MemberReport, String> {
+        bug!(PeerReportIsOwn => return Ok(self.report()));
         let response = self.send_call(Call::Status, to, timeout).await;
         let response = response.map_err(|failure| match failure {
             RpcError::Refused(CallError::Unreachable) => "it is not connected".to_owned(),

@@ -106,6 +106,7 @@ impl Handle {
             return Ok(());
         }
 
+        bug!(AutomaticUpgradeSkipped => if !is_extension_due { return Ok(()) });
         // A new leader may not have applied an earlier upgrade, but a repetition has no effect.
         let supported = self.survey().await?.unanimous();
         self.propose_version(supported.automatic_version).await?;

@@ -98,7 +98,10 @@ impl Handle {
     pub async fn raise_version(&self, version: u32) -> Result<(), Error> {
         self.require_data()?;
         let deadline = Deadline::new(self.default_timeout());
+        bug!(RaiseNeedsNextVersion =>
+            _ = self.require(Capability::Version(version + 1), &deadline).await?);
         self.require(Capability::Version(version), &deadline).await?;
+        bug!(VersionRaisedOneShort => return self.propose_version(version.saturating_sub(1)).await);
         self.propose_version(version).await
     }
 

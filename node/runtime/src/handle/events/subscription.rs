@@ -102,7 +102,7 @@ impl<S: StateMachine, E: Clone + Send + Sync + 'static> Subscription<S, E> {
                 return Poll::Ready(None);
             };
 
-            match next_after(&outbox, self.position) {
+            match self.next_in(&outbox) {
                 None => self.phase = Phase::Watching,
                 Some(Err(gap)) if gap.cause == GapCause::UnknownPosition && !is_caught_up => {
                     bug!(SubscriptionMistakesLagForGap => return Poll::Ready(Some(Err(gap))));
@@ -119,6 +119,12 @@ impl<S: StateMachine, E: Clone + Send + Sync + 'static> Subscription<S, E> {
                 }
             }
         }
+    }
+
+    fn next_in(&self, outbox: &Outbox<E>) -> Option<Result<Event<E>, Gap>> {
+        bug!(SubscriptionWithholdsNewest =>
+            if self.position + 1 == outbox.last_position() { return None });
+        next_after(outbox, self.position)
     }
 
     fn catch_up(&self) -> Phase<E> {

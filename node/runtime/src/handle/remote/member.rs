@@ -10,6 +10,7 @@ use crate::handle::read::ReadOptions;
 use crate::handle::{Deadline, Handle, Node};
 use crate::messages::identity::MachineName;
 use crate::state::envelope::{Body, Dedup};
+use holm_raft_core::bug;
 use std::time::Duration;
 
 /// Fails unless a client of the state machine `name` may use this member. As between members, the
@@ -71,7 +72,9 @@ pub async fn query<S: StateMachine, R: Send + 'static>(
     timeout: Option<Duration>,
     read: impl FnOnce(&S) -> R + Send + 'static,
 ) -> Result<Served<R>, Error> {
-    let result = node.read_with(ReadOptions { timeout, ..ReadOptions::default() }, read).await?;
+    let mut options = ReadOptions { timeout, ..ReadOptions::default() };
+    bug!(RemoteQueryServedLocally => options.consistency = crate::Consistency::Local);
+    let result = node.read_with(options, read).await?;
     let history = require_continuation(own_history(&node.handle), expected)?;
     Ok(Served { history, index: result.index, value: result.value })
 }

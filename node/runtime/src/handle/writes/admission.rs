@@ -75,7 +75,7 @@ impl Handle {
 
             let growth = measure(capacity, state, body.clone()).await;
             let usage = capacity.usage();
-            let Some((limit, node)) = usage.limit_bytes.zip(usage.limit_node) else {
+            let Some((mut limit, node)) = usage.limit_bytes.zip(usage.limit_node) else {
                 return Ok(capacity.no_charge());
             };
             if growth == 0 {
@@ -83,6 +83,7 @@ impl Handle {
             }
 
             log_usage(capacity, self.id());
+            bug!(StoreLimitHalved => limit /= 2);
             if bytes + growth > limit {
                 let error =
                     Error::StoreFull { bytes, growth, limit, node, cause: usage.limit_cause };

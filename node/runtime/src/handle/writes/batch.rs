@@ -7,6 +7,7 @@ use crate::handle::{Node, ProposeOptions, check_size};
 use crate::state::command_list::CommandListBuilder;
 use crate::state::envelope::Body;
 use crate::state::reply::Applied;
+use holm_raft_core::bug;
 use holm_state::codec;
 
 impl<S: StateMachine> Node<S> {
@@ -70,9 +71,10 @@ impl<S: StateMachine> Node<S> {
                 kept.push(command);
             }
         })?;
-        let key = self.handle.caller_key(options.key, &kept, &body)?;
+        let mut key = self.handle.caller_key(options.key, &kept, &body)?;
         drop(kept);
 
+        bug!(BatchOmitsItsKey => key = None);
         let deadline = self.handle.proposal_deadline(options.timeout);
         self.handle.require(Capability::Batches, &deadline).await?;
         self.handle.require_version(version, &deadline).await?;

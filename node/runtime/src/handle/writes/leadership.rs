@@ -110,6 +110,7 @@ impl<S: StateMachine> Leadership<S> {
 
     /// Waits until this member has stepped down, has learnt of a later term, or has stopped.
     pub async fn ended(&self) {
+        bug!(LeadershipOutlivesItsTerm => _ = self.node.stopped().await);
         let has_ended = |status: &Status| (own_term(status) != Some(self.term)).then_some(());
         self.node.handle.wait_for_status(has_ended).await;
     }

@@ -15,6 +15,7 @@ use crate::handle::read::Consistency;
 use crate::handle::{Handle, Node, Untyped, check_size};
 use crate::state::system;
 use crate::state::system::tickets::{Command, RejectReason, Reply, TICKETS_MAX, TicketHash};
+use holm_raft_core::bug;
 use holm_state::digest;
 use std::fmt;
 use std::str::FromStr;
@@ -219,6 +220,10 @@ impl<S: StateMachine> Tickets<S> {
     /// [`TicketError::Refused`], or an error of [`Node::propose`]. After the latter, the ticket may
     /// or may not be consumed, and the same consumer can retry.
     pub async fn consume(&self, text: &str, consumer: &[u8]) -> Result<Vec<u8>, TicketError> {
+        bug!(RefusedTicketBlamesTtl => {
+            let result = self.consume_with_reason(text, consumer).await?;
+            return result.map_err(|_| TicketError::Lifetime { ttl: Duration::ZERO });
+        });
         self.consume_with_reason(text, consumer).await?.map_err(|_| TicketError::Refused)
     }
 

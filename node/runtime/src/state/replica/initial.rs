@@ -117,6 +117,7 @@ impl<S: StateMachine> Replica<S> {
         mut self,
         disk: &Arc<dyn Disk>,
     ) -> Result<Vec<Bytes>, ReplicaError> {
+        bug!(ImportWithoutData => return Ok(Vec::new()));
         let encode = match self.state.holm_database() {
             Some(_) => {
                 remove_leftovers(&**disk).map_err(storage_error)?;

@@ -5,7 +5,7 @@
 //! *retiring*: its tokens can still be opened until its grace period ends. A *revoked* key opens no
 //! tokens. Key numbers are never reused.
 
-use holm_raft_core::{Index, LogTime};
+use holm_raft_core::{Index, LogTime, bug};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
@@ -98,8 +98,10 @@ impl KeyTable {
             Command::Rotate { key } if key == self.last => self.is_rotation_requested = true,
             Command::Rotate { .. } => {}
             Command::Add { key, wrapped } => self.add(key, wrapped, index, now),
-            Command::Revoke { key } => {
+            Command::Revoke { mut key } => {
+                bug!(KeyRevocationOffByOne => key = self.last.min(key + 1));
                 let expires = now.0.saturating_add(self.token_lifetime_ms_max());
+                bug!(RetiringKeyNotRevocable => if key != self.last { return Reply::Unknown });
                 let Some(entry) = self.keys.get_mut(&key) else { return Reply::Unknown };
                 // `wrapped` is the encrypted key material. Erasing it revokes the key.
                 entry.wrapped = None;

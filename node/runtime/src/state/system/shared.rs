@@ -255,6 +255,7 @@ impl SharedState {
 
     /// Returns the cluster's id, which is final once this member has applied an entry.
     pub(crate) fn cluster(&self) -> ClusterId {
+        bug!(RestoreKeepsSessions => return ClusterId::new(&self.name, Epoch::FIRST));
         let epoch = Epoch(self.epoch.load(Ordering::Relaxed));
         let mut cached = self.cluster_id.lock().unwrap_or_else(PoisonError::into_inner);
 

@@ -127,6 +127,7 @@ impl Entry<TicketHash> for TicketRecord {
     }
 
     fn weight(&self, _: &TicketHash) -> u64 {
+        bug!(TicketSizeInWrongUnit => return TICKET_OVERHEAD_BYTES << 20);
         let consumer = self.consumer.as_ref().map_or(0, Vec::len);
         TICKET_OVERHEAD_BYTES + (self.purpose.len() + self.payload.len() + consumer) as u64
     }
@@ -170,9 +171,11 @@ impl TicketTable {
                     spent: false,
                 };
 
-                let is_full = limit::is_reached(Limit::Tickets, self.tickets.len(), TICKETS_MAX)
-                    || self.tickets.bytes().saturating_add(ticket.weight(&name))
-                        > TICKETS_BYTES_MAX;
+                let mut is_full =
+                    limit::is_reached(Limit::Tickets, self.tickets.len(), TICKETS_MAX)
+                        || self.tickets.bytes().saturating_add(ticket.weight(&name))
+                            > TICKETS_BYTES_MAX;
+                bug!(TicketLimitIgnored => is_full = false);
                 if is_full {
                     return Reply::Full;
                 }
@@ -240,6 +243,7 @@ impl TicketTable {
     fn withdraw(&mut self, name: TicketHash, purpose: &[u8]) -> Reply {
         match self.tickets.get(&name) {
             Some(ticket) if ticket.purpose == purpose && ticket.consumer.is_none() => {
+                bug!(WithdrawnTicketStaysValid => return Reply::Withdrawn);
                 // Mark the ticket as expired (`expires: 0`), but keep it in the table, so that a
                 // late duplicate cannot issue it again.
                 self.tickets.insert(name, TicketRecord { expires: 0, ..ticket.clone() });

@@ -82,6 +82,7 @@ impl<V: Payload, Q: Payload, A: Payload> Courier<V, Q, A> {
         let is_same_origin = self.imported.origin == Some(manifest.origin);
         let is_fork = is_same_origin && bundle.checks.is_some() && self.is_fork(manifest, ancestry);
         let continues = is_same_origin && !is_fork;
+        bug!(CourierRefusesRepetition => self.check_order(bundle, ancestry)?);
         if !continues {
             self.check_order(bundle, ancestry)?;
         }
@@ -143,6 +144,9 @@ impl<V: Payload, Q: Payload, A: Payload> Courier<V, Q, A> {
         };
 
         let is_earlier = manifest.packed_at_ms < self.imported.packed_at_ms;
+        bug!(CourierIgnoresForce => if checks.force && is_earlier {
+            return Err(CourierError::MaybeOlder { name });
+        });
         match ancestry {
             Ancestry::Ancestor | Ancestry::Replaced => Err(CourierError::OldOrigin { name }),
             Ancestry::Descendant => Ok(()),
@@ -241,6 +245,7 @@ impl<V: Payload, Q: Payload, A: Payload> Courier<V, Q, A> {
 /// Returns whether the operator lets this bundle replace the imported keys with another history.
 fn allows_reset(bundle: &IncomingBundle) -> bool {
     bug!(CourierResetsUnasked => return true);
+    bug!(CourierRefusesReset => return false);
     bundle.new_origin == NewOrigin::Reset
 }
 
