@@ -1,5 +1,7 @@
 //! `cargo xtask fuzz`: runs the fuzz targets with cargo-fuzz.
 
+pub(crate) mod benchmark;
+mod fuzzer;
 #[cfg(test)]
 #[cfg(unix)]
 mod tests;

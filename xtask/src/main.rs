@@ -63,6 +63,9 @@ enum Task {
         #[arg(long, default_value_t = 60)]
         seconds: u64,
     },
+    /// Fuzz each mutation from an empty corpus, and print the executions and seconds until it is
+    /// found as CSV (installs cargo-fuzz).
+    FuzzMutations(fuzz::benchmark::Args),
     /// Measure which lines the simulators execute (needs `rustup component add llvm-tools`, or
     /// llvm-cov and llvm-profdata of rustc's LLVM version).
     SimCoverage {
@@ -167,6 +170,7 @@ fn main() -> ExitCode {
         Task::Lessons { simulator } => lessons::draw(simulator),
 
         Task::Fuzz { target, seconds } => fuzz::fuzz(target.as_deref(), seconds),
+        Task::FuzzMutations(args) => fuzz::benchmark::measure(&args),
         Task::SimCoverage { seeds } => sim_coverage::measure(seeds),
         Task::DeadChecks { reached } => dead_checks::list(reached.as_deref()),
         Task::Exhaustive => exhaustive(),

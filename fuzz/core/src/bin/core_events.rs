@@ -2,6 +2,4 @@
 //! `holm_raft_core::fuzz_events`.
 #![no_main]
 
-libfuzzer_sys::fuzz_target!(|data: &[u8]| {
-    holm_raft_core::fuzz_events(data);
-});
+holm_fuzz_switch::fuzz_target!(holm_raft_core, holm_raft_core::fuzz_events);

@@ -2,4 +2,4 @@
 //! same bytes.
 #![no_main]
 
-libfuzzer_sys::fuzz_target!(|data: &[u8]| holm_transport::fuzz_frames(data));
+holm_fuzz_switch::fuzz_target!(holm_transport, holm_transport::fuzz_frames);

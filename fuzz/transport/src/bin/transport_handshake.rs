@@ -1,4 +1,4 @@
 //! Arbitrary and altered handshake messages: see `holm_transport::fuzz_handshake`.
 #![no_main]
 
-libfuzzer_sys::fuzz_target!(|data: &[u8]| holm_transport::fuzz_handshake(data));
+holm_fuzz_switch::fuzz_target!(holm_transport, holm_transport::fuzz_handshake);

@@ -1,4 +1,4 @@
 //! A proxy's response to the HTTP CONNECT client: see `holm_transport::fuzz_proxy_http`.
 #![no_main]
 
-libfuzzer_sys::fuzz_target!(|data: &[u8]| holm_transport::fuzz_proxy_http(data));
+holm_fuzz_switch::fuzz_target!(holm_transport, holm_transport::fuzz_proxy_http);

@@ -1,4 +1,4 @@
 //! An authenticated member that then misbehaves: see `holm_transport::fuzz_session`.
 #![no_main]
 
-libfuzzer_sys::fuzz_target!(|data: &[u8]| holm_transport::fuzz_session(data));
+holm_fuzz_switch::fuzz_target!(holm_transport, holm_transport::fuzz_session);

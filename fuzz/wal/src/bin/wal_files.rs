@@ -2,6 +2,6 @@
 //! `holm_wal::fuzz_files`.
 #![no_main]
 
-libfuzzer_sys::fuzz_target!(|data: &[u8]| {
+holm_fuzz_switch::fuzz_target!(holm_wal, |data| {
     holm_fuzz::run_with_memory_limit(holm_wal::fuzz_files, data, 4 << 10);
 });

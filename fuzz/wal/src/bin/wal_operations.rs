@@ -1,6 +1,4 @@
 //! Operations of a log on a failing disk: see `holm_wal::fuzz_operations`.
 #![no_main]
 
-libfuzzer_sys::fuzz_target!(|data: &[u8]| {
-    holm_wal::fuzz_operations(data);
-});
+holm_fuzz_switch::fuzz_target!(holm_wal, holm_wal::fuzz_operations);
