@@ -6,6 +6,7 @@
 //! are repeated after further writes and crashes.
 
 use super::model::{History, Model};
+use super::random_bytes;
 use crate::disk::sim::{Faults, Lie, SimDisk};
 use crate::error::Error;
 use crate::log::format::Identity;
@@ -30,6 +31,8 @@ const FAILED_SYNC_ONE_IN: u64 = 64;
 const FULL_DISK_ONE_IN: u64 = 8;
 /// The rate of syncs that fail for lack of space on a full copy-on-write disk.
 const FULL_SYNCS_PER_MILLION: u32 = 300_000;
+/// The length to which `fuzz_operations` completes an input.
+const HISTORY_BYTES_MIN: usize = 600;
 /// The multiplier of the 64-bit FNV hash.
 const FNV_PRIME: u64 = 0x0100_0000_01b3;
 
@@ -90,17 +93,28 @@ pub fn run_crash_history(data: &[u8], crash_point: u64, lie: Lie) -> Result<Cras
 }
 
 /// The body of the fuzz target `wal_operations`. The first two bytes choose the first crash point,
-/// and the other bytes choose the operations. Returns the number of successful recoveries.
+/// and the other bytes choose the operations. Pseudorandom bytes complete a short input, because
+/// a fuzzer seldom tries one that is long enough for all rounds. Returns the number of successful
+/// recoveries.
 ///
 /// # Panics
 /// If an invariant is violated.
 pub fn fuzz_operations(data: &[u8]) -> u64 {
     let Some((crash_point, data)) = data.split_first_chunk::<2>() else { return 0 };
     let crash_point = u64::from(u16::from_le_bytes(*crash_point));
-    match run_crash_history(data, crash_point, Lie::None) {
+
+    let missing_bytes = HISTORY_BYTES_MIN.saturating_sub(data.len());
+    let history = [data, &random_bytes(hash(crash_point, data), missing_bytes)].concat();
+    match run_crash_history(&history, crash_point, Lie::None) {
         Ok(outcome) => outcome.recovered,
         Err(error) => panic!("{error}"),
     }
+}
+
+/// Derives a random seed from an input.
+fn hash(crash_point: u64, data: &[u8]) -> u64 {
+    let mix = |seed: u64, byte: &u8| seed.wrapping_mul(FNV_PRIME).wrapping_add(u64::from(*byte));
+    data.iter().fold(crash_point, mix)
 }
 
 /// Disk jobs that are deferred until the history chooses to run them.
@@ -137,11 +151,6 @@ impl<'a> CrashTest<'a> {
         const DEFER_JOBS_BIT: u8 = 1;
         const FOOTERS_BIT: u8 = 2;
 
-        // The disk's random seed is a hash of the input.
-        let seed = data.iter().fold(crash_point, |seed, byte| {
-            seed.wrapping_mul(FNV_PRIME).wrapping_add(u64::from(*byte))
-        });
-
         let mut choices = Choices::new(data);
         let queue = Queue::default();
         let mode = choices.byte();
@@ -155,7 +164,7 @@ impl<'a> CrashTest<'a> {
             })
         };
 
-        let disk = SimDisk::new(seed, runner);
+        let disk = SimDisk::new(hash(crash_point, data), runner);
         disk.set_lie(lie);
         disk.stop_after(crash_point);
 

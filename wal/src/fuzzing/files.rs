@@ -12,7 +12,7 @@ use crate::log::{Options, Wal};
 use crate::recovery::salvage::Salvage;
 use crate::snapshot::{Snapshot, Snapshots};
 use bytes::Bytes;
-use holm_raft_core::{Entry, EntryId, EntryKind, Index, LogTime, SnapshotMeta, Term};
+use holm_raft_core::{Entry, EntryId, EntryKind, Index, LogStart, LogTime, SnapshotMeta, Term};
 use std::sync::{Arc, LazyLock};
 
 /// The names and contents of the files in a directory.
@@ -20,6 +20,7 @@ type Files = Vec<(String, Vec<u8>)>;
 
 const OPTIONS: Options = Options { segment_bytes: Options::SEGMENT_BYTES_MIN };
 const ENTRY_COUNT: u64 = 12;
+const ENTRIES_PER_TERM: u64 = 4;
 /// The bit of an edit's first byte that leaves the file's checksums uncorrected.
 const KEEP_CHECKSUMS: u8 = 0x80;
 /// The offset that makes an edit a rename.
@@ -37,16 +38,24 @@ static VALID_FILES: LazyLock<Files> = LazyLock::new(valid_files);
 /// write. The length 0 resizes the file to the offset, and the offset `0xffff` renames the file.
 /// The checksums of the edited file are then corrected, unless the first byte is 128 or more.
 ///
+/// Each edit also selects accidental corruption for a second copy, which must lose no entry
+/// silently.
+///
 /// # Panics
 /// If a check fails.
 pub fn fuzz_files(mut data: &[u8]) -> bool {
     let mut files = VALID_FILES.clone();
+    let mut corrupt_files = VALID_FILES.clone();
     while let Some((&[selector, low, high, length], rest)) = data.split_first_chunk() {
         let (patch, later_edits) = rest.split_at(rest.len().min(length.into()));
         data = later_edits;
 
-        let (name, bytes) = &mut files[usize::from(selector & !KEEP_CHECKSUMS) % VALID_FILES.len()];
-        match usize::from(u16::from_le_bytes([low, high])) {
+        let position = usize::from(selector & !KEEP_CHECKSUMS) % VALID_FILES.len();
+        let offset = usize::from(u16::from_le_bytes([low, high]));
+        corrupt_segment(&mut corrupt_files[position], offset, length);
+
+        let (name, bytes) = &mut files[position];
+        match offset {
             RENAME_OFFSET => *name = String::from_utf8_lossy(patch).into_owned(),
             offset if length == 0 => bytes.resize(offset % RESIZED_BYTES_MAX + 1, 0),
             offset => {
@@ -62,10 +71,51 @@ pub fn fuzz_files(mut data: &[u8]) -> bool {
         }
     }
 
+    check_no_silent_loss(&create_disk(&corrupt_files));
+
     let disk = create_disk(&files);
     let is_log_complete = check_log(&disk, &files);
     let are_snapshots_complete = check_snapshots(&disk);
     is_log_complete && are_snapshots_complete
+}
+
+/// Corrupts a file at `offset` if it is a segment. `kind` selects a lost tail, a zeroed tail or a
+/// flipped bit. The input supplies no bytes, with which a fuzzer would forge valid records.
+fn corrupt_segment((name, bytes): &mut (String, Vec<u8>), offset: usize, kind: u8) {
+    if segment_sequence(name).is_none() {
+        return;
+    }
+
+    let offset = offset % bytes.len();
+    match kind {
+        0 => bytes.truncate(offset + 1),
+        1 => bytes[offset..].fill(0),
+        _ => bytes[offset] ^= 1 << (kind % 8),
+    }
+}
+
+/// Checks that a synced log with corrupt segments is refused or complete. Its corrupt segments may
+/// be discarded only for a snapshot that covers every lost entry.
+fn check_no_silent_loss(disk: &Arc<dyn Disk>) {
+    let open = || Wal::open(Arc::clone(disk), OPTIONS).map(|(wal, _)| wal);
+    let assert_complete_after = |wal: Wal, snapshot_index: u64| {
+        for index in snapshot_index + 1..=ENTRY_COUNT {
+            let id = wal.entry(Index(index)).ok().map(|entry| entry.id);
+            assert_eq!(id, Some(entry_id(index)), "a durable entry is never lost silently");
+        }
+    };
+
+    if let Ok(wal) = open() {
+        return assert_complete_after(wal, 0);
+    }
+
+    // A refusal changes nothing, so this finds the earliest snapshot that is accepted.
+    for index in 1..=ENTRY_COUNT {
+        let snapshot = LogStart { id: entry_id(index), time: LogTime(index) };
+        if Wal::discard_corrupt_segments(disk, OPTIONS, snapshot, |_| true).unwrap_or(false) {
+            return assert_complete_after(open().expect("the corruption is discarded"), index);
+        }
+    }
 }
 
 fn create_disk(files: &Files) -> Arc<dyn Disk> {
@@ -184,32 +234,30 @@ fn correct_crc(bytes: &mut [u8], offset: usize, end: usize, seed: u32) {
 
 /// Builds a directory with a log, its footers and commit hint, a snapshot and a partial snapshot.
 fn valid_files() -> Files {
-    const ENTRIES_PER_TERM: u64 = 4;
     const ENTRY_DATA: &[u8] = &[7; 120];
     const SAVED_SNAPSHOT_INDEX: u64 = 2;
     const PARTIAL_SNAPSHOT_INDEX: u64 = 20;
     const RECEIVED_BYTES: u64 = b"state".len() as u64;
 
     let disk: Arc<dyn Disk> = Arc::new(MemoryDisk::new());
-    let id = |index| EntryId::new(Term(1 + index / ENTRIES_PER_TERM), Index(index));
 
     let mut wal = Wal::create(Arc::clone(&disk), OPTIONS, Identity::default()).expect("a new log");
     wal.keep_footers();
     for index in 1..=ENTRY_COUNT {
         let time = LogTime(index);
         let data = Bytes::from_static(ENTRY_DATA);
-        let entries = &[Entry { id: id(index), time, kind: EntryKind::Command, data }];
-        let hard_state = Some(holm_raft_core::HardState { term: id(index).term, vote: None });
+        let entries = &[Entry { id: entry_id(index), time, kind: EntryKind::Command, data }];
+        let hard_state = Some(holm_raft_core::HardState { term: entry_id(index).term, vote: None });
         wal.append(&Batch { entries, hard_state, ..Batch::default() }).expect("the entry fits");
         wal.sync().expect("the disk is intact");
     }
 
     let hint = CommitHint::for_wal(&wal).expect("the disk is intact");
-    hint.job(id(ENTRY_COUNT)).expect("no job is running")().expect("the disk is intact");
+    hint.job(entry_id(ENTRY_COUNT)).expect("no job is running")().expect("the disk is intact");
 
     // The part that has not arrived is zero, so the incomplete file has the final checksum.
     let snapshot = |index| {
-        let meta = SnapshotMeta { last: id(index), ..SnapshotMeta::default() };
+        let meta = SnapshotMeta { last: entry_id(index), ..SnapshotMeta::default() };
         Snapshot::new(meta, Bytes::from_static(b"state\0\0\0"))
     };
     let snapshots = save(&disk, &snapshot(SAVED_SNAPSHOT_INDEX));
@@ -219,6 +267,10 @@ fn valid_files() -> Files {
     let mut files = read_files(&*disk);
     files.retain(|(name, _)| !name.starts_with("spare-"));
     files
+}
+
+const fn entry_id(index: u64) -> EntryId {
+    EntryId::new(Term(1 + index / ENTRIES_PER_TERM), Index(index))
 }
 
 fn save(disk: &Arc<dyn Disk>, snapshot: &Snapshot) -> Snapshots {
