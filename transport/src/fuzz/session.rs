@@ -2,7 +2,8 @@
 //! a remote member, misbehaves as the input dictates.
 //!
 //! No input may cause a panic or exceed a memory limit. Every delivered message must have been sent
-//! by the member that it names, and must be delivered at most once.
+//! by the member that it names, and must be delivered at most once, and not after the member is
+//! known to have restarted. A relayed frame must be forwarded at most once, and never back.
 
 use crate::config::{Limits, Relaying};
 use crate::fuzz::members::{
@@ -22,8 +23,9 @@ use crate::wire::fragment::{FragmentHeader, Reassembler};
 use crate::wire::frame::{Flags, Frame, FrameKind, Header};
 use crate::wire::message;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
-use holm_raft_core::{Body, Incarnation, MemberId, Message, NodeId, Term};
+use holm_raft_core::{Body, Incarnation, MemberId, Message, NodeId, Term, split_mix};
 use std::collections::BTreeSet;
+use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::mpsc;
@@ -35,10 +37,12 @@ const CAPTURED_MAX: usize = 64;
 /// The maximum capacity that the read buffer may reach.
 const READ_BYTES_MAX: usize = 2 * (64 << 10);
 /// The number of kinds of step.
-const STEP_KINDS: u8 = 21;
+const STEP_KINDS: u8 = 23;
 /// The steps with a code below this number are those in which the hostile neighbour sends its own
 /// data.
 const HOSTILE_STEP_KINDS: u8 = 8;
+/// The number of bytes from which `END_WITH_RANDOM_STEPS` reads its steps.
+const RANDOM_STEP_BYTES: usize = 96;
 /// The unit in which time advances, in milliseconds.
 const TICK_MS: u64 = 8;
 /// The number of rounds of honest relaying that a relay handshake is given.
@@ -69,6 +73,9 @@ mod steps {
     pub(super) const REMOTE_RESTARTS: u8 = 18;
     pub(super) const RELAY_HANDSHAKE: u8 = 19;
     pub(super) const EXHAUST_KEY: u8 = 20;
+    pub(super) const REQUEST_FORWARDING: u8 = 21;
+
+    pub(super) const END_WITH_RANDOM_STEPS: u8 = 22;
 }
 
 /// Counts the interesting events that an input caused.
@@ -149,6 +156,8 @@ struct Harness<'a> {
     /// The control messages that honest members have sent, with their senders. Each is removed when
     /// it is delivered.
     sent_messages: BTreeSet<(MemberId, Bytes)>,
+    /// Those that the remote member sent before its latest restart, until the restart is known.
+    messages_before_restart: Vec<(MemberId, Bytes)>,
     message_count: u64,
     /// The sequence number of the latest truthful link-state record.
     record: u64,
@@ -180,6 +189,7 @@ impl<'a> Harness<'a> {
             to_remote: Vec::new(),
             up: BTreeSet::new(),
             sent_messages: BTreeSet::new(),
+            messages_before_restart: Vec::new(),
             message_count: 0,
             record: 0,
             needs_new_key: false,
@@ -218,16 +228,29 @@ impl<'a> Harness<'a> {
         loop {
             let must_close = match self.link.decoder.next_frame() {
                 Ok(None) => return,
-                Ok(Some(frame)) => {
-                    let reassembler = &mut self.link.reassembler;
-                    handle_frame(self.shared, self.hostile, HOSTILE, reassembler, frame).is_break()
-                }
+                Ok(Some(frame)) => self.receive_frame(frame).is_break(),
                 Err(_) => true,
             };
             if must_close {
                 return self.reconnect().await;
             }
         }
+    }
+
+    /// Passes a frame of the hostile neighbour to the member under test, and checks its forwarding.
+    fn receive_frame(&mut self, frame: Frame) -> ControlFlow<()> {
+        let is_for_other = frame.header.destination != ME.node;
+        let queued_back = queued_frames(self.hostile);
+        let queued_onward = queued_frames(self.honest);
+
+        let reassembler = &mut self.link.reassembler;
+        let flow = handle_frame(self.shared, self.hostile, HOSTILE, reassembler, frame);
+
+        if is_for_other {
+            assert!(queued_frames(self.hostile) <= queued_back, "a frame is never sent back");
+            assert!(queued_frames(self.honest) <= queued_onward + 1, "a frame is forwarded once");
+        }
+        flow.map_break(drop)
     }
 
     /// Sends one correctly encrypted frame from the hostile neighbour, truncating `body` to the
@@ -243,7 +266,23 @@ impl<'a> Harness<'a> {
     async fn step(&mut self, step: u8, input: &mut Input<'_>) {
         match step % STEP_KINDS {
             step @ 0..HOSTILE_STEP_KINDS => self.hostile_step(step, input).await,
+            steps::END_WITH_RANDOM_STEPS => self.run_random_steps(input.take_rest()).await,
             step => self.other_step(step, input).await,
+        }
+    }
+
+    /// Runs pseudorandom steps with well-formed frames. A session needs several steps in order,
+    /// which coverage does not guide a fuzzer to.
+    async fn run_random_steps(&mut self, seed: &[u8]) {
+        let mut state = u64::from(crc32fast::hash(seed));
+        let bytes: [u8; RANDOM_STEP_BYTES] =
+            std::array::from_fn(|_| split_mix(&mut state).to_le_bytes()[0]);
+
+        let mut input = Input::new(&bytes);
+        while let Some(byte) = input.step() {
+            let kinds = steps::END_WITH_RANDOM_STEPS - HOSTILE_STEP_KINDS;
+            self.other_step(HOSTILE_STEP_KINDS + byte % kinds, &mut input).await;
+            self.check();
         }
     }
 
@@ -329,13 +368,14 @@ impl<'a> Harness<'a> {
 
             steps::HONEST_SENDS => self.send_from_honest_neighbour(),
 
-            steps::REMOTE_RESTARTS => self.remote = RemoteMember::new(self.remote.start_id + 1),
+            steps::REMOTE_RESTARTS => self.restart_remote(),
             // Force the member under test to renew its session key.
             steps::EXHAUST_KEY => {
                 self.remote_peer.relay_channel.with_sessions(PeerSessions::nearly_exhaust_key)
             }
             // Relay honestly until a handshake can complete.
             steps::RELAY_HANDSHAKE => self.relay_handshake().await,
+            steps::REQUEST_FORWARDING => self.request_forwarding(input).await,
             _ => unreachable!("no step has the code {step}"),
         }
     }
@@ -417,6 +457,13 @@ impl Harness<'_> {
         self.send(Header::new(FrameKind::Message, source, to.node), &out).await;
     }
 
+    /// Sends a frame that the member under test is to relay to another member.
+    async fn request_forwarding(&mut self, input: &mut Input<'_>) {
+        let others = [HOSTILE.node, HONEST.node, REMOTE.node];
+        let header = Header::new(FrameKind::Relayed, input.one_of(&others), input.one_of(&others));
+        self.send(Header { hops: input.one_of(&[0, 1, 2, 3]), ..header }, b"relayed").await;
+    }
+
     /// Relays a tampered copy of a captured frame, and checks that it is delivered only if nothing
     /// but its hop count changed.
     async fn relay_altered(&mut self, input: &mut Input<'_>) {
@@ -458,6 +505,32 @@ impl Harness<'_> {
             update_route(self.shared, &peer).await;
             self.check_delivered();
         }
+        self.check_restart();
+    }
+
+    /// Checks that the member under test has ended its session with an earlier process of the
+    /// remote member, if it has a route to the current one. Messages of earlier processes must no
+    /// longer arrive.
+    fn check_restart(&mut self) {
+        let current = ProcessId::new(REMOTE, self.remote.start_id);
+        let route = self.shared.relay_route_to(self.remote_peer);
+        if route.is_none_or(|route| route.process != current) {
+            return;
+        }
+
+        let process = self.remote_peer.relay_channel.with_sessions(|sessions| sessions.process());
+        assert!(process.is_none_or(|it| it == current), "a session outlives the peer's restart");
+
+        for message in self.messages_before_restart.drain(..) {
+            self.sent_messages.remove(&message);
+        }
+    }
+
+    /// Replaces the remote member with a new process.
+    fn restart_remote(&mut self) {
+        let undelivered = self.sent_messages.iter().filter(|(sender, _)| *sender == REMOTE);
+        self.messages_before_restart = undelivered.cloned().collect();
+        self.remote = RemoteMember::new(self.remote.start_id + 1);
     }
 
     /// Reads all frames that the member under test has queued for the hostile neighbour, and
@@ -623,7 +696,7 @@ impl Harness<'_> {
 
         assert!(
             self.sent_messages.remove(&(from, message.clone())),
-            "{from} never sent it, or it arrives again: {message:?}"
+            "{from} never sent it, or it arrives again or after a restart: {message:?}"
         );
         self.coverage.from_remote += usize::from(from == REMOTE);
     }
@@ -662,6 +735,10 @@ impl Harness<'_> {
     }
 }
 
+fn queued_frames(peer: &PeerHandle) -> usize {
+    peer.queue.lane_sizes().iter().map(|(frames, _)| frames).sum()
+}
+
 fn is_equal_except_hops(frame: &Frame, other: &Frame) -> bool {
     let normalized = Header { hops: other.header.hops, ..frame.header };
     normalized == other.header && frame.body == other.body
@@ -698,6 +775,11 @@ impl<'a> Input<'a> {
         let (bytes, rest) = self.0.split_at(length);
         self.0 = rest;
         bytes
+    }
+
+    /// Reads all remaining bytes.
+    fn take_rest(&mut self) -> &'a [u8] {
+        std::mem::take(&mut self.0)
     }
 
     /// Selects one of `choices` by the next byte.
