@@ -1,10 +1,11 @@
 //! Randomized tests of the core. `fuzz_events` decodes a schedule from bytes and drives five cores,
 //! three of them initial voters, through ticks, lost, duplicated and reordered messages and control
 //! messages, interrupted connections, slow writes, crashes, proposals, reads, snapshots, membership
-//! changes, leadership transfers and wiped disks. The safety properties of the paper's figure 3 are
-//! asserted after each step. The fuzz target, the seeded tests and the corpus tests all call
-//! `fuzz_events`.
+//! changes, leadership transfers and wiped disks. The safety properties of the paper's figure 3 and
+//! the rules that they follow from are asserted after each input. The seeded tests run the same
+//! steps and checks as the fuzz target.
 
+mod clients;
 mod cluster;
 mod forge;
 mod forged;
@@ -13,20 +14,27 @@ mod member;
 mod mutations;
 mod network;
 mod operator;
+mod rules;
+mod schedule;
 
 use cluster::Cluster;
 pub use cluster::Outcome;
 pub use forged::{Forged, fuzz_forged};
 
-/// Runs the schedule in `data`. Each step takes two bytes: the action, and the member or message
-/// that the action applies to.
+/// Runs the schedule in `data`. The first byte selects the settings. Each step takes two more: the
+/// action, and the member or message that the action applies to.
 ///
 /// # Panics
 /// Panics if a safety property is violated.
 pub fn fuzz_events(data: &[u8]) -> Outcome {
-    let mut cluster = Cluster::new(5, 3, data.first().copied().map_or(0, u64::from));
-    for step in data.chunks_exact(2) {
-        cluster.step(step[0], step[1]);
+    let (&seed, input) = data.split_first().unwrap_or((&0, &[]));
+    run_steps(seed.into(), &schedule::expand(seed, input))
+}
+
+fn run_steps(seed: u64, steps: &[[u8; 2]]) -> Outcome {
+    let mut cluster = Cluster::new(5, 3, seed);
+    for &[action, target] in steps {
+        cluster.step(action, target);
     }
     cluster.outcome()
 }
@@ -34,40 +42,21 @@ pub fn fuzz_events(data: &[u8]) -> Outcome {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::Input;
     use crate::protocol::random::Rng;
     use crate::testing::node::{FreeSpace, Node};
     use std::vec::Vec;
 
     impl Cluster {
-        /// Heals the partition, and runs the cluster without faults for `ticks` ticks.
-        fn settle(&mut self, ticks: u32) {
-            self.isolated = None;
-            self.restore_connections();
-            self.run(ticks);
-        }
-
         /// Replaces every member that lost its disk.
         fn replace_all(&mut self) {
-            for step in 0..40 {
+            // A learner that adapts to its links has an election timeout of 1,000 ticks.
+            for step in 0..300 {
                 if !self.replace(step) {
                     return;
                 }
-                self.settle(50);
+                self.settle(20);
             }
             panic!("replacing the wiped members does not terminate: {self:?}");
-        }
-
-        /// Ticks all members `ticks` times and delivers all messages, except those to and from the
-        /// isolated member.
-        fn run(&mut self, ticks: u32) {
-            for _ in 0..ticks {
-                self.now += 10;
-                for position in 0..self.nodes.len() {
-                    self.handle(position, Input::Tick { now: self.now });
-                }
-                while self.deliver_next() {}
-            }
         }
 
         /// Proposes once at each member.
@@ -81,7 +70,7 @@ mod tests {
         /// committed entry.
         #[must_use]
         fn has_converged(&self) -> bool {
-            let last = self.last_committed();
+            let last = self.rules.last_committed();
             let Some(leader) = self.leader().map(|position| &self.nodes[position]) else {
                 return false;
             };
@@ -95,25 +84,25 @@ mod tests {
         }
     }
 
-    /// Generates a random schedule. About `healthy_share` of every 256 steps are fault-free steps,
-    /// which let the cluster make progress.
-    pub(super) fn schedule(seed: u64, steps: usize, healthy_share: u8) -> Vec<u8> {
+    /// Generates a random schedule. Depending on `seed`, up to 100 of every 256 steps are
+    /// fault-free steps, which let the cluster make progress.
+    pub(super) fn random_steps(seed: u64) -> Vec<[u8; 2]> {
+        const STEPS: usize = 300;
+        let healthy_share = [0, 0, 0, 50, 100][usize::try_from(seed % 5).unwrap()];
+
         let mut rng = Rng::new(seed);
-        let mut data = Vec::new();
-        for _ in 0..steps {
+        let mut next_step = || {
             let [action, target, roll, ..] = rng.next_u64().to_le_bytes();
-            data.push(if roll < healthy_share { Cluster::HEALTHY_STEP } else { action });
-            data.push(target);
-        }
-        data
+            [if roll < healthy_share { Cluster::HEALTHY_STEP } else { action }, target]
+        };
+        (0..STEPS).map(|_| next_step()).collect()
     }
 
     #[test]
     fn random_schedules_are_safe() {
         let mut total = Outcome::default();
-        for seed in 0..400 {
-            let healthy_share = [0, 100, 180, 230][usize::try_from(seed % 4).unwrap()];
-            total += fuzz_events(&schedule(seed, 1500, healthy_share));
+        for seed in 0..300 {
+            total += run_steps(seed, &random_steps(seed));
         }
         // A run without activity would prove nothing.
         assert!(total.committed > 4_000, "{total:?}");
@@ -134,20 +123,18 @@ mod tests {
     fn cluster_recovers_from_full_disks() {
         let mut total = Outcome::default();
         let mut refused = 0;
-        for seed in (0..200).filter(|seed| seed % 4 != 3) {
+        for seed in (0..130).filter(|seed| seed % 4 != 3) {
             let mut cluster = Cluster::new(5, 3, seed);
             cluster.set_free_space(FreeSpace::PeriodicallyFull);
-            for step in schedule(seed, 1500, [0, 120, 200][usize::try_from(seed % 3).unwrap()])
-                .chunks_exact(2)
-            {
-                cluster.step(step[0], step[1]);
+            for [action, target] in random_steps(seed) {
+                cluster.step(action, target);
             }
             let before = cluster.outcome().committed;
             cluster.set_free_space(FreeSpace::Enough);
-            cluster.settle(400);
+            cluster.settle(160);
             cluster.replace_all();
             cluster.propose_everywhere();
-            cluster.settle(100);
+            cluster.settle(40);
             assert!(cluster.outcome().committed > before, "nothing was committed, seed {seed}");
             assert!(cluster.has_converged(), "a member did not catch up, seed {seed}");
             total += cluster.outcome();
@@ -178,10 +165,10 @@ mod tests {
         let mut total = Outcome::default();
         // Without check-quorum (seeds 3, 7, ...), a member that is unaware of its removal may
         // campaign forever (paper §6), so liveness is not guaranteed.
-        for seed in (0..270).filter(|seed| seed % 4 != 3) {
+        for seed in (0..130).filter(|seed| seed % 4 != 3) {
             let mut cluster = Cluster::new(5, 3, seed);
-            for step in schedule(seed, 1200, 120).chunks_exact(2) {
-                cluster.step(step[0], step[1]);
+            for [action, target] in random_steps(seed) {
+                cluster.step(action, target);
 
                 // A random crash rarely hits a snapshot transfer, so interrupt the first one.
                 let receiver = cluster.nodes.iter().position(|node| node.durable.partial.is_some());
@@ -192,10 +179,10 @@ mod tests {
                 }
             }
             let before = cluster.outcome().committed;
-            cluster.settle(400);
+            cluster.settle(160);
             cluster.replace_all();
             cluster.propose_everywhere();
-            cluster.settle(100);
+            cluster.settle(40);
             assert!(cluster.outcome().committed > before, "nothing was committed, seed {seed}");
             assert!(cluster.has_converged(), "a member did not catch up, seed {seed}");
             total += cluster.outcome();

@@ -2,13 +2,12 @@
 //! messages, disks lose unacknowledged writes, and the safety properties are checked after every
 //! input.
 
-use super::member::{self, TICK_MILLIS};
-use super::network::{Duplicate, Packet};
+use super::clients::Clients;
+use super::member::{self, Timing};
+use super::network::{Archive, Faults, Packet};
+use super::rules::Rules;
 use crate::testing::node::{Control, Node};
-use crate::{
-    Configuration, Entry, EntryId, EntryKind, Index, Input, MemberId, RequestNumber, Term,
-};
-use bytes::Bytes;
+use crate::{Configuration, Entry, EntryId, EntryKind, Index, Input, MemberId, Message, Term};
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::AddAssign;
 use std::vec::Vec;
@@ -23,38 +22,37 @@ pub(crate) struct Cluster {
     pub(super) unreliable: Option<MemberId>,
     /// The positions of each member and peer whose connection has ended.
     pub(super) disconnected: Vec<(usize, usize)>,
-    /// The isolated member, whose messages are lost in both directions.
-    pub(super) isolated: Option<MemberId>,
+    pub(super) faults: Faults,
+    pub(super) archive: Archive,
     /// Every entry that any member has applied. State Machine Safety requires one entry per index.
     pub(super) ledger: BTreeMap<Index, Entry>,
     /// For each entry, the term of the first member that applied the entry. The entry was committed
     /// no later than that term.
     commit_terms: BTreeMap<Index, Term>,
-    leaders: BTreeMap<Term, MemberId>,
     /// The latest configuration that any member has applied, with the index of its entry.
     pub(super) configuration: (Index, Configuration),
     pub(super) last_seen_terms: Vec<Term>,
-    /// The highest committed index at the start of each pending read.
-    read_floors: BTreeMap<RequestNumber, Index>,
+    pub(super) rules: Rules,
+    pub(super) clients: Clients,
+    /// The real time in milliseconds.
     pub(super) now: u64,
-    requests: u64,
     pub(super) outcome: Outcome,
     /// The number of writes that full disks have refused.
     pub(super) refused_writes: u64,
 }
 
 const MESSAGES_MAX: usize = 200;
+/// With this padding, the transfer of a snapshot lasts for several steps.
+const SNAPSHOT_PADDING_BYTES: usize = 32;
+/// The difference between the clocks of two successive members.
+const CLOCK_OFFSET_MILLIS: u64 = 1_000;
 
 impl Cluster {
-    /// The action byte of a fault-free step.
-    #[cfg(test)]
-    pub(crate) const HEALTHY_STEP: u8 = 255;
-
     /// Creates `count` members. The first `formed` members bootstrap a cluster, and the others wait
     /// to be added.
     #[must_use]
     pub(crate) fn new(count: u64, formed: usize, seed: u64) -> Self {
-        let nodes = member::start_connected(count, seed);
+        let nodes = member::start_connected(count, seed, Timing::Short);
         let configuration = member::configuration_of(&nodes[..formed]);
         let mut cluster = Self {
             last_seen_terms: nodes.iter().map(|_| Term(0)).collect(),
@@ -63,18 +61,21 @@ impl Cluster {
             control: VecDeque::new(),
             unreliable: None,
             disconnected: Vec::new(),
-            isolated: None,
+            faults: Faults::default(),
+            archive: Archive::new(),
             ledger: BTreeMap::new(),
             commit_terms: BTreeMap::new(),
-            leaders: BTreeMap::new(),
             configuration: (Index(0), configuration.clone()),
-            read_floors: BTreeMap::new(),
+            rules: Rules::default(),
+            clients: Clients::default(),
             now: 0,
-            requests: 0,
             outcome: Outcome::default(),
             refused_writes: 0,
         };
 
+        for node in &cluster.nodes {
+            cluster.rules.record_start(node, cluster.now);
+        }
         for position in 0..formed {
             // Bootstrap the member, and complete the resulting write.
             cluster.handle(position, Input::Form(configuration.clone()));
@@ -87,62 +88,7 @@ impl Cluster {
     #[must_use]
     pub(crate) fn outcome(&self) -> Outcome {
         let committed = self.ledger.len() as u64;
-        Outcome { committed, leaders: self.leaders.len() as u64, ..self.outcome }
-    }
-
-    /// Executes one step of a schedule. `action` selects the kind of step, and `target` selects the
-    /// member or message.
-    pub(crate) fn step(&mut self, action: u8, target: u8) {
-        let target = usize::from(target);
-        let position = target % self.nodes.len();
-        match action {
-            0..40 => self.tick(position),
-            40..80 => self.deliver(target, Duplicate::No),
-            80..90 => self.deliver(target, Duplicate::Yes),
-            90..101 => self.lose(target),
-            101 => self.disturb_connection(position, target / self.nodes.len()),
-            102..105 => self.restore_connections(),
-
-            105..130 => self.acknowledge(position),
-            130..150 => self.acknowledge_oldest(position),
-
-            150..175 => self.propose(position),
-            175..182 => self.read(position),
-            182..186 => self.read_by_lease(position),
-
-            186..190 => self.crash(position, target),
-            190..195 => self.snapshot(position),
-            195..199 => self.change(target),
-            199 => self.transfer(position),
-            200..203 => self.isolated = Some(self.nodes[position].me),
-            203..206 => self.isolate_leader(),
-            206..208 => self.isolated = None,
-            208..212 => self.tick_until_next_term(position),
-            212 => self.wipe(position),
-            213..216 => _ = self.replace(target),
-            216.. => self.healthy_step(position),
-        }
-    }
-
-    /// Ticks a member until its term increases, for at most 40 ticks.
-    pub(super) fn tick_until_next_term(&mut self, position: usize) {
-        let term = |cluster: &Self| cluster.nodes[position].raft.status_summary().term;
-        let before = term(self);
-        for _ in 0..40 {
-            self.tick(position);
-            if term(self) > before {
-                break;
-            }
-        }
-    }
-
-    /// Isolates the leader and gives it two proposals, which no other member will receive.
-    fn isolate_leader(&mut self) {
-        if let Some(position) = self.leader() {
-            self.isolated = Some(self.nodes[position].me);
-            self.propose(position);
-            self.propose(position);
-        }
+        Outcome { committed, leaders: self.rules.leader_count(), ..self.outcome }
     }
 
     /// Returns the position of the leader with the highest term.
@@ -153,70 +99,9 @@ impl Cluster {
         (0..self.nodes.len()).filter(is_leader).max_by_key(term)
     }
 
-    /// Ticks one member, then completes writes and delivers a few messages without faults.
-    fn healthy_step(&mut self, position: usize) {
-        self.now += 1;
-        self.tick(position);
-        // Six deliveries per step is an arbitrary choice.
-        for _ in 0..6 {
-            self.deliver_next();
-        }
-    }
-
-    /// Completes all pending writes, and delivers the oldest message. Returns whether a message was
-    /// in flight.
-    pub(super) fn deliver_next(&mut self) -> bool {
-        for position in 0..self.nodes.len() {
-            self.acknowledge(position);
-        }
-        if self.network.is_empty() {
-            return false;
-        }
-        self.deliver(0, Duplicate::No);
-        true
-    }
-
-    pub(super) fn tick(&mut self, position: usize) {
-        self.now += TICK_MILLIS;
-        self.handle(position, Input::Tick { now: self.now });
-    }
-
-    pub(super) fn propose(&mut self, position: usize) {
-        let number = self.next_request();
-        let data = Bytes::copy_from_slice(&number.0.to_le_bytes());
-        self.handle(position, Input::Propose { number, data });
-    }
-
-    fn read(&mut self, position: usize) {
-        let number = self.begin_read();
-        self.handle(position, Input::Read { number });
-    }
-
-    /// Requests a lease read, and counts the read if the member serves it immediately.
-    pub(super) fn read_by_lease(&mut self, position: usize) {
-        let number = self.begin_read();
-        let served = self.outcome.reads;
-        self.handle(position, Input::ReadByLease { number, now: self.now });
-        self.outcome.leased += self.outcome.reads - served;
-    }
-
-    /// Allocates a request number for a read, and records the commit index that the read must
-    /// observe.
-    fn begin_read(&mut self) -> RequestNumber {
-        let number = self.next_request();
-        let committed = self.last_committed();
-        self.read_floors.insert(number, committed);
-        number
-    }
-
-    /// Returns the highest index that any member has applied.
-    pub(super) fn last_committed(&self) -> Index {
-        self.ledger.last_key_value().map_or(Index(0), |(index, _)| *index)
-    }
-
-    pub(super) fn next_request(&mut self) -> RequestNumber {
-        self.requests += 1;
-        RequestNumber(self.requests)
+    /// Returns the reading of a member's clock. The clocks agree only in their rate.
+    pub(super) const fn clock(&self, position: usize) -> u64 {
+        self.now + (position as u64 + 1) * CLOCK_OFFSET_MILLIS
     }
 
     /// Makes all writes durable, then sends their messages.
@@ -224,21 +109,16 @@ impl Cluster {
         self.acknowledge_some(position, usize::MAX);
     }
 
-    /// Makes only the oldest write durable.
-    pub(super) fn acknowledge_oldest(&mut self, position: usize) {
-        self.acknowledge_some(position, 1);
-    }
-
     /// Makes a member's oldest `count` writes and snapshot chunks durable, and reports the
     /// completions to the core.
-    fn acknowledge_some(&mut self, position: usize, count: usize) {
+    pub(super) fn acknowledge_some(&mut self, position: usize, count: usize) {
         let node = &mut self.nodes[position];
         node.save_metadata();
         if node.pending_writes.is_empty() && node.pending_chunks.is_empty() {
             return;
         }
         let (messages, input) = node.complete_writes(count);
-        self.network.extend(messages.into_iter().map(Packet::from));
+        self.send(position, messages);
         if let Some(input) = input {
             self.handle(position, input);
         }
@@ -256,6 +136,7 @@ impl Cluster {
         self.nodes[position].crash_and_restart(surviving_seed);
         // Count the restarts that find a partially received snapshot on disk.
         self.outcome.resumed += u64::from(self.nodes[position].durable.partial.is_some());
+        self.rules.record_start(&self.nodes[position], self.now);
         self.connect(position);
     }
 
@@ -263,33 +144,80 @@ impl Cluster {
     /// depends on the member, so that some members produce different bytes for the same state.
     pub(super) fn snapshot(&mut self, position: usize) {
         if let Some(entry) = self.ledger.get(&self.nodes[position].applied) {
-            let input = self.nodes[position].save_padded_snapshot(entry, 1 + position % 2);
+            let padding = SNAPSHOT_PADDING_BYTES + position % 2;
+            let input = self.nodes[position].save_padded_snapshot(entry, padding);
+
+            let node = &self.nodes[position];
+            let meta = &node.durable.snapshot.as_ref().expect("just saved").meta;
+            let is_change = |entry: &&Entry| entry.kind == EntryKind::Configuration;
+            let change = self.ledger.range(..=node.applied).map(|(_, it)| it).rfind(is_change);
+            assert_eq!(
+                change.map(|entry| entry.data.clone()),
+                Some(meta.configuration.encode()),
+                "a snapshot has the configuration of its last entry (§7)"
+            );
+
             self.handle(position, input);
         }
     }
 
     pub(super) fn handle(&mut self, position: usize, input: Input) {
-        self.nodes[position].raft.step(input);
+        self.pass_input(position, input);
         self.process_output(position);
         self.route_control();
     }
 
-    /// Executes a member's pending work, records the results, and checks State Machine Safety and
-    /// read freshness.
+    /// Passes an input to a member, and leaves the resulting work for a later batch.
+    pub(super) fn pass_input(&mut self, position: usize, input: Input) {
+        if let Input::Message(message) = &input {
+            self.rules.record_delivery(message);
+            self.clients.record_delivery(message);
+        }
+
+        // A leader derives log time from the latest reading.
+        let now = self.clock(position);
+        let raft = &mut self.nodes[position].raft;
+        if raft.core.now < now && !matches!(input, Input::Tick { .. }) {
+            raft.step(Input::Clock { now });
+        }
+        raft.step(input);
+    }
+
+    /// Checks a member's messages, and puts them in flight.
+    fn send(&mut self, position: usize, messages: Vec<Message>) {
+        for message in messages {
+            self.rules.check_sent(&self.nodes[position], &message, self.now);
+            self.network.push(message.into());
+        }
+        self.network.truncate(MESSAGES_MAX);
+    }
+
+    /// Executes a member's pending work, and records and checks the results.
     pub(super) fn process_output(&mut self, position: usize) {
         let batch = self.nodes[position].process_output();
+        self.rules.check_state(&self.nodes[position], self.now);
+
         self.refused_writes += batch.refused.len() as u64;
         if let Some(persist) = &batch.output.persist {
             let kinds = persist.entries.iter().map(|entry| entry.kind);
             self.outcome.changed +=
                 kinds.filter(|kind| *kind == EntryKind::Configuration).count() as u64;
             self.outcome.truncated += u64::from(persist.truncate.is_some());
+
+            for entry in &persist.entries {
+                assert!(entry.time.0 <= self.now, "log time is no faster than real time");
+                self.clients.check_entry(entry);
+            }
         }
 
         if let Some(snapshot) = batch.installed {
             self.outcome.installed += 1;
             let index = snapshot.meta.last.index.0.to_le_bytes();
             assert!(snapshot.data.ends_with(&index), "the data belongs to the snapshot");
+
+            let raft = &self.nodes[position].raft;
+            let (_, installed) = raft.configuration_at(snapshot.meta.last.index);
+            assert_eq!(*installed, snapshot.meta.configuration, "its configuration is installed");
         }
 
         let term = self.nodes[position].raft.status_summary().term;
@@ -307,26 +235,15 @@ impl Cluster {
             }
         }
 
-        for (number, index) in batch.output.reads {
-            if let Some(min_index) = self.read_floors.remove(&number)
-                && let Some(index) = index
-            {
-                self.outcome.reads += 1;
-                assert!(
-                    index >= min_index,
-                    "a read misses entries committed before the read started"
-                );
-            }
-        }
-
+        self.check_responses(position, &batch.output);
         self.control.extend(self.nodes[position].control.drain(..));
-        self.network.extend(batch.sent.into_iter().map(Packet::from));
-        self.network.truncate(MESSAGES_MAX);
+        self.send(position, batch.sent);
+
         self.check(position);
+        self.rules.record_state(&self.nodes[position]);
     }
 
-    /// Checks a member's term for monotonicity, its alarms, and a leader for Election Safety and
-    /// Leader Completeness.
+    /// Checks a member's term for monotonicity, its alarms, and a leader for Leader Completeness.
     fn check(&mut self, position: usize) {
         let raft = &self.nodes[position].raft;
         assert_eq!(raft.rollbacks().next(), None, "no disk is reverted");
@@ -341,12 +258,6 @@ impl Cluster {
         );
 
         if status.role == "leader" {
-            let me = self.nodes[position].me;
-            assert_eq!(
-                *self.leaders.entry(status.term).or_insert(me),
-                me,
-                "election safety (figure 3)"
-            );
             self.check_completeness(position);
         }
     }

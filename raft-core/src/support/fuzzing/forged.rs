@@ -9,7 +9,7 @@
 //! restart.
 
 use super::forge::Forge;
-use super::member::{self, TICK_MILLIS};
+use super::member::{self, TICK_MILLIS, Timing};
 use crate::testing::node::{Control, Node};
 use crate::testing::peers;
 use crate::{
@@ -73,7 +73,7 @@ const MESSAGES_MAX: usize = 64;
 impl Cluster {
     /// Creates and bootstraps the cluster. `seed` selects the settings of the cores.
     fn new(seed: u64) -> Self {
-        let nodes = member::start_connected(MEMBERS, seed);
+        let nodes = member::start_connected(MEMBERS, seed, Timing::Default);
         let configuration = member::configuration_of(&nodes);
         let mut cluster = Self {
             last_applied: nodes.iter().map(|_| None).collect(),

@@ -14,10 +14,32 @@ use std::vec::Vec;
 /// The time by which the shared clock advances when one member ticks.
 pub(super) const TICK_MILLIS: u64 = 3;
 
+/// The election timeouts of [`Timing::Short`].
+const ELECTION_TICKS: [u32; 4] = [6, 6, 4, 10];
+pub(super) const ELECTION_TICKS_MAX: usize = 10;
+
+/// The members' timeouts.
+#[derive(Clone, Copy)]
+pub(super) enum Timing {
+    /// Those of [`Config::new`].
+    Default,
+    /// Timeouts of a few ticks. With half of the seeds, they differ by member and boot.
+    Short,
+}
+
+impl Timing {
+    fn apply(self, config: Config, seed: u64) -> Config {
+        let Self::Short = self else { return config };
+        let choice = if seed & 32 == 0 { 0 } else { config.me.node.0 + config.boot.0 + seed / 64 };
+        let choice = usize::try_from(choice).expect("a small seed") % ELECTION_TICKS.len();
+        Config { election_ticks: ELECTION_TICKS[choice], heartbeat_ticks: 2, ..config }
+    }
+}
+
 /// Starts `count` members that are connected to each other. `seed` selects their settings.
-pub(super) fn start_connected(count: u64, seed: u64) -> Vec<Node> {
+pub(super) fn start_connected(count: u64, seed: u64, timing: Timing) -> Vec<Node> {
     let start = |node| {
-        let mut member = Node::seeded(first_id(node), seed);
+        let mut member = Node::seeded(first_id(node), seed, timing);
         for peer in (1..=count).filter(|peer| *peer != node) {
             member.raft.step(Input::Connected(first_id(peer)));
         }
@@ -38,8 +60,8 @@ const fn first_id(node: u64) -> MemberId {
 
 impl Node {
     /// Starts a member whose settings are derived from the bits of `seed`.
-    fn seeded(me: MemberId, seed: u64) -> Self {
-        Self::new(me, move |me, boot: Boot| Config {
+    fn seeded(me: MemberId, seed: u64, timing: Timing) -> Self {
+        let configure = move |me, boot: Boot| Config {
             // Without pre-vote, and with one entry per append, leaderships are short and
             // replication is often partial.
             pre_vote: if seed & 1 == 0 { Switch::On } else { Switch::Off },
@@ -50,10 +72,11 @@ impl Node {
             snapshot_inflight_bytes_max: 8,
             install_log_bytes_max: if seed & 16 == 0 { 200 } else { 1 << 30 },
             tick_millis: TICK_MILLIS,
-            // All members share one clock, so leases can have their maximum length.
+            // All clocks have the same rate, so leases can have their maximum length.
             clock_drift_permille: 0,
             ..Config::new(me, boot, seed ^ (boot.0 << 32) ^ (me.node.0 << 8))
-        })
+        };
+        Self::new(me, move |me, boot| timing.apply(configure(me, boot), seed))
     }
 
     /// Simulates a power cut and a restart. `surviving_seed` selects how many of the writes in

@@ -3,8 +3,8 @@
 //! random schedules. Without a mutation, both must pass. The test prints how each mutation was
 //! detected.
 
-use super::fuzz_events;
-use super::tests::schedule;
+use super::run_steps;
+use super::tests::random_steps;
 use crate::mutation::{self, Mutation};
 use crate::testing::cluster::{run_script, script_paths};
 use std::panic::{AssertUnwindSafe, catch_unwind, set_hook, take_hook};
@@ -115,10 +115,8 @@ fn schedule_failure(
     mut seeds: impl Iterator<Item = u64>,
 ) -> Option<String> {
     seeds.find_map(|seed| {
-        // How many of every 256 steps are fault-free. Each schedule has 1,500 steps.
-        let healthy_share = [0, 100, 180, 230][usize::try_from(seed / 8 % 4).unwrap()];
         let run = || {
-            fuzz_events(&schedule(seed, 1500, healthy_share));
+            run_steps(seed, &random_steps(seed));
             Ok(())
         };
         Some(format!("random schedule {seed}: {}", failure(mutation, run)?))

@@ -33,7 +33,7 @@ impl Cluster {
         self.request_change(position, steps, leave);
 
         if target.is_multiple_of(3) {
-            let number = self.next_request();
+            let number = self.next_request(position);
             self.handle(position, Input::LeaveJoint { number });
         }
     }
@@ -50,7 +50,7 @@ impl Cluster {
         {
             return;
         }
-        let number = self.next_request();
+        let number = self.next_request(position);
         self.handle(position, Input::Change { number, expected: None, steps, leave });
     }
 
@@ -79,6 +79,7 @@ impl Cluster {
             self.outcome.wiped += 1;
             self.nodes[position].wipe_and_restart();
             self.last_seen_terms[position] = crate::Term(0);
+            self.rules.record_start(&self.nodes[position], self.now);
             self.connect(position);
         }
     }
@@ -103,7 +104,7 @@ impl Cluster {
         let Some(position) = self.leader() else { return true };
         let configuration = self.nodes[position].raft.configuration();
         if configuration.is_joint() {
-            let number = self.next_request();
+            let number = self.next_request(position);
             self.handle(position, Input::LeaveJoint { number });
             return true;
         }
