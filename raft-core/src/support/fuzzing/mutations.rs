@@ -69,17 +69,17 @@ const NOT_DETECTED_BY_SCRIPTS: &[Mutation] = &[
 /// starts. If a seed no longer fails, the test takes longer, and prints one that does.
 const DETECTED_BY_SCHEDULES: &[(Mutation, u64)] = &[
     (Mutation::PreVoteCountsAsVote, 134),
-    (Mutation::IndexComparedBeforeTerm, 62),
-    (Mutation::TruncateWithoutConflict, 960),
+    (Mutation::IndexComparedBeforeTerm, 145),
+    (Mutation::TruncateWithoutConflict, 1255),
     (Mutation::AckBeforeDurable, 69),
-    (Mutation::ReadBeforeOwnTermCommit, 6),
+    (Mutation::ReadBeforeOwnTermCommit, 11),
     (Mutation::LeaseKeptOnStepDown, 2149),
     (Mutation::SnapshotLosesConfiguration, 78),
-    (Mutation::ChunkAcceptedAfterGap, 97),
-    (Mutation::InstallBehindCommit, 35),
+    (Mutation::ChunkAcceptedAfterGap, 135),
+    (Mutation::InstallBehindCommit, 46),
     (Mutation::SnapshotOfALaterConfiguration, 78),
-    (Mutation::OnlyTheNewHalfVotes, 2379),
-    (Mutation::ConfigurationOutlivesItsEntry, 9),
+    (Mutation::OnlyTheNewHalfVotes, 2436),
+    (Mutation::ConfigurationOutlivesItsEntry, 13),
 ];
 
 /// Runs `test` with a mutation enabled. Returns the first line of the error or panic, if any.
