@@ -364,7 +364,10 @@ fn log_fuzz_targets_omit_the_server() {
     let crates = compiled(&["--manifest-path", "fuzz/Cargo.toml", "--package", "holm-fuzz-wal"]);
     let names = crates.iter().filter_map(|name| name.split(' ').next());
     let own_names: Vec<_> = names.filter(|name| name.starts_with("holm")).collect();
-    assert_eq!(own_names, ["holm-fuzz", "holm-fuzz-wal", "holm-raft-core", "holm-wal"]);
+    assert_eq!(
+        own_names,
+        ["holm-fuzz", "holm-fuzz-switch", "holm-fuzz-wal", "holm-raft-core", "holm-wal"]
+    );
 }
 
 #[test]

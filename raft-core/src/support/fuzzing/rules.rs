@@ -33,6 +33,8 @@ struct TermRecord {
     candidates: BTreeMap<MemberId, EntryId>,
     /// The candidate of each member that has sent a vote or a vote request.
     votes: BTreeMap<MemberId, MemberId>,
+    /// The configurations that the leader has had.
+    configurations: Vec<Configuration>,
     rounds: BTreeMap<u64, SentRound>,
     /// What the leader has received from each follower.
     responses: BTreeMap<MemberId, Responses>,
@@ -85,6 +87,13 @@ impl Rules {
         let member = self.members.entry(node.me).or_default();
         *member =
             MemberRecord { term: core.term, vote: core.vote, last: core.log.last(), ..*member };
+
+        if node.raft.is_leader() {
+            let configurations = &mut self.terms.entry(core.term).or_default().configurations;
+            if configurations.last() != Some(core.configuration()) {
+                configurations.push(core.configuration().clone());
+            }
+        }
     }
 
     /// Records the arrival of a message.
@@ -336,9 +345,15 @@ impl Rules {
         let has_promised =
             |term: &TermRecord, id| id == node.me || now < term.responses_of(id).promised_until;
 
-        node.raft.is_leader()
-            && !self.terms[&core.term].is_transferred
-            && self.has_quorum(node, is_recent)
+        let Some(term) = self.terms.get(&core.term).filter(|_| node.raft.is_leader()) else {
+            return false;
+        };
+
+        // A lease outlasts the configuration that has confirmed it. As in the specification, the
+        // promises of the current voters keep it safe.
+        let is_confirmed = |configuration| is_quorum(configuration, |id| is_recent(term, id));
+        !term.is_transferred
+            && term.configurations.iter().any(is_confirmed)
             && self.has_quorum(node, has_promised)
     }
 
