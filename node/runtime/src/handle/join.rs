@@ -540,7 +540,7 @@ fn load_or_create_identity(config: &Config, env: &Environment) -> Result<MemberI
 /// Records that the storage has a cluster, although its log stays empty until the leader reaches
 /// it.
 fn record_admission(env: &Environment) -> Result<(), JoinError> {
-    let failure = |error| OpenError::Storage(format!("recording the admission failed: {error}"));
+    let failure = |error| OpenError::of_disk("writing", joined::MARKER, error);
     Ok(joined::save(&*env.disk).map_err(failure)?)
 }
 

@@ -4,7 +4,7 @@ use super::marker;
 use holm_wal::Disk;
 use std::io::{self, ErrorKind};
 
-pub(super) const MARKER: &str = "joined";
+pub(crate) const MARKER: &str = "joined";
 
 /// Makes the marker durable. This function blocks.
 pub(crate) fn save(disk: &dyn Disk) -> io::Result<()> {

@@ -71,6 +71,14 @@ pub enum OpenError {
     Corrupt(String),
 }
 
+impl OpenError {
+    /// Returns the error of a failed disk. Callers take `Storage` for the wrong storage, or for one
+    /// that already has a cluster, and so would not simply try again.
+    pub(crate) fn of_disk(doing: &'static str, name: &str, source: std::io::Error) -> Self {
+        Self::Log(holm_wal::Error::Io { doing, name: name.into(), source })
+    }
+}
+
 holm_state::debug_with_message!(
     OpenError: Config, Log, Storage, State, Listen, Transport, Corrupt
 );
@@ -483,7 +491,7 @@ pub fn check_storage<S: StateMachine>(
     }
 
     if is_unused(&storage)? {
-        super::staged_files::load(&*env.disk).map_err(OpenError::Storage)?;
+        super::staged_files::load(&*env.disk)?;
     }
 
     // This Raft core never runs, so its boot id and seed are arbitrary.

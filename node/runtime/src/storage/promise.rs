@@ -91,8 +91,8 @@ impl PromiseRecord {
     }
 }
 
-fn storage_error(error: impl std::fmt::Display) -> OpenError {
-    OpenError::Storage(format!("recording the lease promise: {error}"))
+fn storage_error(error: std::io::Error) -> OpenError {
+    OpenError::of_disk("writing", "the lease promise", error)
 }
 
 fn file_name(millis: u64) -> String {

@@ -222,8 +222,8 @@ impl Recovery {
 
         // Check whether a quorum is still available. This member does not count towards it if
         // corruption or an alarm may keep it from helping to elect a leader.
-        let alarm =
-            Alarm::load(&*env.disk).map_err(|error| OpenError::Storage(error.to_string()))?;
+        let failure = |error| OpenError::of_disk("reading", "the storage", error);
+        let alarm = Alarm::load(&*env.disk).map_err(failure)?;
         let can_vote = lost.is_none() && !log.is_irreparable() && alarm.is_none();
         let last = end.id;
         let own_last = can_vote.then_some(last);

@@ -10,6 +10,7 @@
 //! All functions block.
 
 use super::backup::Backup;
+use super::open::OpenError;
 use super::{known_cluster, marker, record_file};
 use crate::messages::origin::{Fingerprint, Origin};
 use bytes::Bytes;
@@ -101,16 +102,24 @@ pub(crate) struct StagedBackup {
     pub(crate) backup: Backup,
 }
 
-/// Loads the staged backup, if there is one. The error is a message for the operator.
-pub(crate) fn load(disk: &dyn Disk) -> Result<Option<StagedBackup>, String> {
+/// Loads the staged backup, if there is one.
+pub(crate) fn load(disk: &dyn Disk) -> Result<Option<StagedBackup>, OpenError> {
     let find = || match progress(disk)? {
         Progress::NotStaged | Progress::Restored(_) => Ok(None),
-        Progress::Interrupted => Err(io::Error::other("its staging was interrupted")),
+        Progress::Interrupted => {
+            Err(io::Error::new(ErrorKind::InvalidData, "its staging was interrupted"))
+        }
         Progress::Staged(fingerprint) => {
             Ok(Some(StagedBackup { fingerprint, backup: read(disk, fingerprint)? }))
         }
     };
-    find().map_err(|error| format!("the staged backup is unusable ({error}); stage it again"))
+
+    find().map_err(|error| match error.kind() {
+        ErrorKind::InvalidData | ErrorKind::FileTooLarge => {
+            OpenError::Storage(format!("the staged backup is unusable ({error}); stage it again"))
+        }
+        _ => OpenError::of_disk("reading", "the staged backup", error),
+    })
 }
 
 /// Replaces a staged backup that is no longer needed with a marker.

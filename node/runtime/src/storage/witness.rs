@@ -20,7 +20,7 @@ pub(crate) fn check_marker(
     disk: &dyn Disk,
     files: &MemberFiles,
 ) -> Result<(), OpenError> {
-    let failure = |error| OpenError::Storage(format!("marking the witness's storage: {error}"));
+    let failure = |error| OpenError::of_disk("writing", MARKER, error);
 
     match (config.is_witness(), files.is_witness) {
         (false, false) => return Ok(()),

@@ -57,8 +57,7 @@ impl Restoration {
         }
 
         let disk = Arc::clone(&env.disk);
-        let staged = run_blocking(move || staged_files::load(&*disk)).await;
-        let staged = staged.map_err(OpenError::Storage)?;
+        let staged = run_blocking(move || staged_files::load(&*disk)).await?;
         if let Some(StagedBackup { fingerprint, .. }) = &staged {
             tracing::info!(node, %fingerprint, "found a staged backup");
         }
