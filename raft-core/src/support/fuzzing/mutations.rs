@@ -16,6 +16,9 @@ const SCHEDULES_MAX: u64 = 3_000;
 
 /// The mutations that no golden script detects. The simulator detects them (`holm-sim mutants`).
 const NOT_DETECTED_BY_SCRIPTS: &[Mutation] = &[
+    Mutation::DelayedResponseEndsCheck,
+    Mutation::ReportedRollbackIgnored,
+    Mutation::RollbackKeepsRole,
     Mutation::HeartbeatOnEveryTick,
     Mutation::HoldTimeTooShort,
     Mutation::InstallLeavesWritesInFlight,
