@@ -63,10 +63,13 @@ impl Spool {
         self.seal()?;
 
         if self.length > 0 {
+            // `drop` removes the current file if a step fails.
             let file = self.disk.create_to_fill(&self.name, self.length)?;
+            self.current = Some((Arc::clone(&file), 0));
             file.write(0, &self.parts.iter().map(|part| &part[..]).collect::<Vec<_>>())?;
             file.sync()?;
             self.disk.rename(&self.name, &name)?;
+            self.current = None;
         }
         self.disk.sync_directory().map(|()| name)
     }
@@ -74,9 +77,13 @@ impl Spool {
     /// Maps the file that is being filled, if any, into `parts`, and removes its name.
     fn seal(&mut self) -> io::Result<()> {
         let Some((file, used)) = &self.current else { return Ok(()) };
-        self.parts.push(file.read(0, usize::try_from(*used).map_err(io::Error::other)?)?);
+        let part = file.read(0, usize::try_from(*used).map_err(io::Error::other)?)?;
+
+        // After a failure, the file is still the current one, so that `drop` tries again.
+        self.disk.remove(&self.name)?;
+        self.parts.push(part);
         self.current = None;
-        self.disk.remove(&self.name)
+        Ok(())
     }
 }
 
@@ -137,6 +144,24 @@ pub fn remove_leftovers(disk: &dyn Disk) -> io::Result<()> {
 mod tests {
     use super::*;
     use holm_wal::SimDisk;
+    use std::sync::atomic::{AtomicBool, Ordering};
+
+    #[test]
+    fn failed_call_leaves_no_temporary_file() {
+        for failing in ["remove", "read", "sync", "rename"] {
+            let disk = SimDisk::new(1, SimDisk::inline_runner());
+            let has_failed = AtomicBool::new(false);
+            let handle = disk.attach_with(move |method, _| {
+                let fails = method == failing && !has_failed.swap(true, Ordering::Relaxed);
+                if fails { Err(io::Error::other("failed")) } else { Ok(()) }
+            });
+
+            let mut spool = Spool::new(handle, 1);
+            spool.write_all(b"image").unwrap();
+            spool.persist("copy").unwrap_err();
+            assert_eq!(disk.attach().list().unwrap(), [""; 0], "after a failed {failing}");
+        }
+    }
 
     #[test]
     fn corrupt_spool_fails_to_finish() {
