@@ -32,9 +32,9 @@ const OWN_OPTIONS: &[&str] = &[
     ArgGroup::new("subject").args(["black_box", "command"]).conflicts_with_all(OWN_OPTIONS)
 ))]
 pub(super) struct AnySimulator {
-    /// The simulator: `core` (Raft core and log, fast), `node` (the whole node), `short` (the same, in
-    /// short runs with one feature each) or `couriers` (two clusters that exchange files). All but
-    /// the first require `cargo sim`.
+    /// The simulator: `core` (Raft core and log, fast), `node` (the whole node), `short` (the same,
+    /// in short runs with one feature each) or `couriers` (two clusters that exchange files). All
+    /// but the first require `cargo sim`.
     #[arg(long, value_enum, default_value_t = World::DEFAULT)]
     world: World,
     #[command(flatten)]

@@ -141,10 +141,11 @@ async fn run_scenario<H, S, T>(
     if !has_violation() {
         // The nested results are those of the timeout, of joining the task, and of the clients.
         match timeout(RECOVERY_TIMEOUT, &mut clients).await {
-            Ok(Ok(Ok(()))) => {}
-            Ok(Ok(Err(message))) => report_violation("client", message),
-            Ok(Err(error)) => {
-                report!("client", "the clients did not finish: {error}")
+            Ok(joined) => {
+                let result = joined.expect("a panic ends the run, and nothing cancels the clients");
+                if let Err(message) = result {
+                    report_violation("client", message);
+                }
             }
             Err(_) => {
                 report!(

@@ -85,6 +85,21 @@ fn panic_in_service_names_machine() {
 }
 
 #[test]
+fn service_that_cannot_start_is_reported() {
+    let service = async |_: Machine| Err::<(), _>("no licence".into());
+    let clients = |_| std::future::pending();
+    let failed = check_node(Sweep::seeds(0..1), service, clients).expect_err("it never starts");
+    assert_eq!(failed.violation.checker, "service", "{failed}");
+}
+
+#[test]
+fn clients_that_never_finish_are_reported() {
+    let sweep = Sweep::seeds(0..1).fault_duration(Duration::from_secs(1));
+    let failed = check_node(sweep, service, |_| std::future::pending()).expect_err("they wait");
+    assert!(failed.violation.says.contains("the clients have not finished"), "{failed}");
+}
+
+#[test]
 fn stale_local_reads_are_detected() {
     let readers = |machines: Machines<Node<Visitors>>| async move {
         let mut seen = 0;

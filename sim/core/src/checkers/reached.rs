@@ -15,7 +15,7 @@ static LIST: LazyLock<Option<PathBuf>> =
 static RECORDED: Mutex<BTreeSet<&Location<'static>>> = Mutex::new(BTreeSet::new());
 
 /// Lets the runs of this process continue past their violations, so that one mutation reaches the
-/// checks behind the first. A run still ends when it makes no progress.
+/// checks behind the first. A core run still ends when it makes no progress.
 pub static CONTINUES: AtomicBool = AtomicBool::new(false);
 
 /// Records that the caller has found a violation.
@@ -34,6 +34,7 @@ pub(crate) fn record() {
     }
 }
 
-pub(super) fn continues() -> bool {
+/// Returns whether runs continue past their violations.
+pub fn continues() -> bool {
     CONTINUES.load(Ordering::Relaxed)
 }

@@ -2,7 +2,7 @@
 
 use super::{RunState, cluster, configurations};
 use crate::checkers::election::ElectionSafety;
-use crate::checkers::{Check, Violation, describe, is_off};
+use crate::checkers::{Check, Violation, describe, is_off, reached};
 use crate::common::active_member;
 use crate::common::coverage::{Coverage, World};
 use crate::common::outcome::Tracing;
@@ -126,7 +126,10 @@ pub(crate) fn event_count(name: &'static str) -> u64 {
 /// or checking is suspended.
 pub(crate) fn record_check(check: Check) {
     let Err(violation) = check else { return };
+
+    // The time limit ends a run that continues without progress.
     if is_off(violation.checker)
+        || reached::continues()
         || Findings::with(|findings| findings.violation.is_some() || findings.is_suspended)
     {
         return;

@@ -92,20 +92,28 @@ async fn wait_until_idle(nemesis: &Nemesis) {
         configured(&nemesis.members).find_map(find_leftover)
     };
 
-    wait_until_gone(nemesis, find_obstacle).await;
+    // A replaced connection may drain for a minute, which is no excuse for any other leftover.
+    check_leftovers(nemesis).await;
+    wait_until_gone(nemesis, LINGER_TIME, find_obstacle).await;
 }
 
 /// Checks only that the faults have left no problem and no temporary file, which takes little time.
 pub(crate) async fn check_leftovers(nemesis: &Nemesis) {
-    wait_until_gone(nemesis, || configured(&nemesis.members).find_map(find_leftover)).await;
-}
-
-async fn wait_until_gone(nemesis: &Nemesis, find_obstacle: impl Fn() -> Option<String>) {
     // Only a failed save and a separate cluster are reported for a while after their end.
     let may_linger = nemesis.plan.has_action("split")
         || configured(&nemesis.members).any(|member| member.state_problem().is_some());
-    let limit = nemesis.recovery_timeout() + if may_linger { LINGER_TIME } else { Duration::ZERO };
+    let linger_time = if may_linger { LINGER_TIME } else { Duration::ZERO };
 
+    let find_obstacle = || configured(&nemesis.members).find_map(find_leftover);
+    wait_until_gone(nemesis, linger_time, find_obstacle).await;
+}
+
+async fn wait_until_gone(
+    nemesis: &Nemesis,
+    linger_time: Duration,
+    find_obstacle: impl Fn() -> Option<String>,
+) {
+    let limit = linger_time + nemesis.recovery_timeout();
     wait_until(limit, nemesis.plan.sample_interval(), || find_obstacle().is_none()).await;
     if let Some(obstacle) = find_obstacle() {
         report!(AS_NEW, "after {limit:?} without a fault or a request, {obstacle}");
