@@ -374,7 +374,7 @@ holm_raft_core::mutations! {
     KeyedProposalNotRetried,
     /// The pause before a retry ignores the caller's timeout.
     RetryPauseOverruns,
-    /// A proposal that fails or is cancelled counts as pending for ever.
+    /// A proposal that fails or is cancelled counts as pending forever.
     FailedProposalStaysPending,
     /// The witness refuses requests with the wrong error.
     WitnessBlamesItsDisk,
