@@ -84,9 +84,8 @@ pub(crate) async fn serve(state: Arc<MemberState>) -> Exit {
 
     // The node may fetch a database if its own is new and can't be compared, or if its image is
     // corrupt. Tell the checker, which would otherwise report that problem as having no cause.
-    if uses_databases()
-        && (now() > 0 && state.database.contents().receipts.is_empty() || may_be_corrupt())
-    {
+    let is_new = state.database.contents().receipts.is_empty();
+    if uses_databases() && (is_new && may_lack_initial_state() || may_be_corrupt()) {
         StateFaults::with(|faults| faults.causes.insert((state.node, StateFault::LoseDatabase)));
     }
 
@@ -108,6 +107,12 @@ pub(crate) async fn serve(state: Arc<MemberState>) -> Exit {
     // The process has ended, so its pending disk jobs end too.
     state.host.disk().kill();
     state.after_stop(&stop)
+}
+
+/// Whether the members may know no initial state with which a new database could be compared: the
+/// cluster has begun with data, or some of its members have run as earlier releases.
+fn may_lack_initial_state() -> bool {
+    event_count("clusters with an old log") + event_count("starts of older builds") > 0
 }
 
 /// The coverage event that explains why a member stops with [`Stop::Shutdown`].

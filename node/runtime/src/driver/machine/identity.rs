@@ -376,6 +376,20 @@ impl IdentityCheck {
         }
     }
 
+    /// Learns the cluster's initial state from a peer, if a crash at the database's first entry has
+    /// lost it. As a leader, this member could otherwise not tell new databases from foreign ones.
+    fn adopt_initial_state(&mut self, cx: &Context) {
+        let Identity { machine, initial: None, is_established: true } = &self.own else { return };
+        if !machine.is_database {
+            return;
+        }
+
+        let peers = cx.capabilities.identities().map(|(_, peer)| peer);
+        let mut peers = peers.filter(|peer| peer.is_established && peer.machine.matches(machine));
+        self.own.initial = peers.find_map(|peer| peer.initial);
+        self.needs_save |= self.own.initial.is_some();
+    }
+
     /// Records the identity once the member is established (has applied the cluster's log), or
     /// stops a member of another program.
     pub(crate) fn advance(&mut self, cx: &Context, applier: &ApplierHandle) -> Result<(), Stop> {
@@ -399,6 +413,7 @@ impl IdentityCheck {
             }
         }
 
+        self.adopt_initial_state(cx);
         if std::mem::take(&mut self.needs_save) {
             cx.files.save(Update::Identity(self.own.clone()));
         }
