@@ -38,8 +38,8 @@ enum Command {
     /// Run new seeds of all simulators, and a search, for a given time; save a shrunk schedule for
     /// each failure, and exit with 1 if there is one.
     Campaign(campaign::Campaign),
-    /// Repeat a short run of the node simulator with a kill, a power cut and an error at each call
-    /// of a disk; save a schedule for each failure, and exit with 1 if there is one.
+    /// Repeat a short run of the node simulator with a crash or an error at each call of a disk or
+    /// the network; save a schedule for each failure, and exit with 1 if there is one.
     Enumerate(enumerate::Enumerate),
     /// Run a coverage-guided search for a failing schedule (core simulator only); exit with 1 if
     /// one is found.
@@ -130,7 +130,10 @@ impl Cli {
     /// Dispatches the parsed subcommand.
     pub(crate) fn run(self) -> CommandResult {
         // The other commands have the provenance in their results.
-        if !matches!(self.command, Command::Shared(_) | Command::Experiment(_)) {
+        if !matches!(
+            self.command,
+            Command::Shared(_) | Command::Enumerate(_) | Command::Experiment(_)
+        ) {
             eprintln!("{}", cli::provenance());
         }
 

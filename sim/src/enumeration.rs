@@ -1,8 +1,10 @@
 //! [`Enumeration`] gives the `holm-sim` binary the repetitions of a run with a fault at each call.
 
 use crate::common::schedule::file::ScheduleFile;
-use crate::node_sim::schedule::enumeration::{PROCEDURE_COUNT, list_faults};
+use crate::common::schedule::value::{FieldType, Value};
+use crate::node_sim::schedule::enumeration::{HIT_NOTE, PROCEDURE_COUNT, list_faults};
 use crate::node_sim::schedule::{CallFault, Plan};
+use crate::trace::TraceEvent;
 use crate::{AnySchedule, Mode, Outcome};
 
 /// The plans that repeat one run of the node simulator, each with one fault at one call. Any prefix
@@ -36,6 +38,19 @@ impl Enumeration {
     pub fn new(schedule: &AnySchedule, outcome: &Outcome) -> Self {
         let plan = schedule.as_node().expect("only a node's calls are numbered").clone();
         Self { plan, faults: list_faults(&outcome.trace, schedule.seed()).into_iter() }
+    }
+
+    /// Describes the fault of a `schedule` and its call, from the `outcome` of its traced run.
+    pub fn describe_fault(schedule: &AnySchedule, outcome: &Outcome) -> Option<String> {
+        let Value::Word(fault) = schedule.as_node()?.settings.call_fault.value() else {
+            return None;
+        };
+        outcome.trace.lines().iter().find_map(|line| match &line.what {
+            TraceEvent::Note { says } if says.ends_with(HIT_NOTE) => {
+                Some(format!("{says} `{fault}`"))
+            }
+            _ => None,
+        })
     }
 }
 

@@ -113,6 +113,15 @@ fn enumeration_reaches_each_procedure_and_a_sample_passes() {
 }
 
 #[test]
+fn fault_at_a_call_that_never_occurs_fails_the_run() {
+    let text =
+        "holm-node-schedule 3\nset faults_end 0s\nset call_fault kill\nset faulty_call 999999";
+    let outcome = AnySchedule::parse(text).expect("it is valid").run(Tracing::Off);
+    let violation = outcome.expect("it is built").violation.expect("the run has fewer calls");
+    assert!(violation.says.starts_with("`faulty_call` is 999999, but"), "{violation}");
+}
+
+#[test]
 fn enumerate_saves_a_failing_schedule_and_refuses_another_simulator() {
     let directory = scratch::directory();
     let out = directory.join("failures").display().to_string();

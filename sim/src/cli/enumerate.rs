@@ -8,6 +8,7 @@ use holm_sim_core::cli::{
     parse_jobs, parse_range, print, provenance, save_schedule, silence_panics,
 };
 use holm_sim_core::common::schedule::file::ScheduleFile;
+use holm_sim_core::trace::provenance::Provenance;
 use indicatif::ProgressBar;
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -49,6 +50,7 @@ struct Failure {
 impl Enumerate {
     pub(super) fn run(&self) -> CommandResult {
         silence_panics();
+        eprintln!("{}", self.provenance());
 
         let mut failing = 0;
         if let Some(path) = &self.file {
@@ -125,18 +127,31 @@ impl Enumerate {
         plan.run(tracing).ok_or_else(|| NEEDS_MADSIM.to_owned())
     }
 
-    /// Writes a failing schedule as it is. Any change of its steps would renumber its calls.
+    /// Names the fault of a failing schedule, and writes that schedule as it is.
     fn save(&self, Failure { position, plan, violation }: Failure) -> Result<(), String> {
         let path = self.out.join(format!("enumeration-{}-{position}.schedule", plan.seed()));
         let Violation { checker, says } = violation;
 
-        #[cfg_attr(not(feature = "mutations"), expect(unused_mut))]
-        let mut provenance = provenance();
-        #[cfg(feature = "mutations")]
-        provenance.mutation.clone_from(&self.mutation);
-
+        let outcome = self.run_plan(&plan, Tracing::Kept)?;
+        if let Some(fault) = Enumeration::describe_fault(&plan, &outcome) {
+            eprintln!("{fault}");
+        }
         eprintln!("BROKEN: {checker}: {says}");
-        save_schedule(&Shrunk { plan, checker, says, tried: 0 }, &provenance, &path)
+
+        let provenance = self.provenance();
+        save_schedule(&Shrunk { plan, checker, says, tried: 0 }, &provenance, &path)?;
+        if let Some(name) = provenance.mutation {
+            eprintln!("to replay it, pass `--mutation {name}`");
+        }
+        Ok(())
+    }
+
+    fn provenance(&self) -> Provenance {
+        Provenance {
+            #[cfg(feature = "mutations")]
+            mutation: self.mutation.clone(),
+            ..provenance()
+        }
     }
 }
 

@@ -95,6 +95,7 @@ impl Nemesis {
                 number,
                 time,
                 step,
+                is_retry: false,
                 is_persisting: Rc::default(),
                 has_begun: Rc::default(),
             };
@@ -241,6 +242,8 @@ struct Planned {
     number: u64,
     time: u64,
     step: Step,
+    /// Whether the simulator has added this step, which therefore can't deviate from the plan.
+    is_retry: bool,
     /// Whether the fault's outage is in progress.
     is_persisting: Rc<Cell<bool>>,
     has_begun: Rc<Cell<bool>>,
@@ -256,7 +259,9 @@ impl Planned {
 
     /// Reports that the action does not happen as written.
     fn deviate(&self, reason: impl Display) {
-        deviate(self.number, &self.step, reason);
+        if !self.is_retry {
+            deviate(self.number, &self.step, reason);
+        }
     }
 
     fn record_end(&self) {

@@ -30,7 +30,7 @@ use crate::node_sim::world::host::switch_off;
 use crate::node_sim::world::member::Member;
 use crate::node_sim::world::network::{LinkSecurity, Net, RelayFaults};
 use crate::node_sim::world::register::Register;
-use crate::node_sim::world::{older_builds, origin};
+use crate::node_sim::world::{calls, older_builds, origin};
 use crate::node_sim::{context, workloads};
 use crate::trace::{Place, TraceEvent, VERSION};
 use holm_raft_core::probe;
@@ -153,7 +153,9 @@ async fn simulate(plan: &Plan) {
     let shared = Arc::new(plan.clone());
     let net = create_network(plan);
     conditions::choose(plan);
-    if plan.settings.exact {
+
+    // A fault at a call may keep any later step from running as written.
+    if plan.settings.exact && plan.settings.faulty_call == 0 {
         findings::require_exactness();
     }
     let members = Rc::new(Member::create_all(&shared, &net));
@@ -241,6 +243,7 @@ async fn run_phases(
     check_final_state(members, observations).await;
     copies.abort();
     claims::clear();
+    calls::check_fault_occurred();
 
     // The remaining checks inject faults of their own.
     let settings = &nemesis.plan.settings;

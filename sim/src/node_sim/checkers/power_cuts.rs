@@ -3,10 +3,11 @@
 //! Invariant: between any two calls of a disk, the log and the snapshots would open without a
 //! repair, would continue each other, and would have each committed entry that was durable.
 
+use super::log_time;
 use crate::node_sim::context::RunState;
 use crate::node_sim::context::conditions::setting;
 use crate::node_sim::context::findings::{count_event, may_be_corrupt, report};
-use holm_raft_core::{StatusSummary, limit, probe};
+use holm_raft_core::{Index, StatusSummary, limit, probe};
 use holm_wal::{Error, Options, SimDisk, Snapshots, Wal};
 use std::collections::BTreeMap;
 
@@ -54,23 +55,30 @@ pub(crate) fn on_disk_call(member: u64, disk: &SimDisk) {
     }
 
     count_event("disks checked for a power cut");
-    let problem = match unobserved(|| last_index(&disk.after_power_cut(calls))) {
-        Ok(last) if last >= durable => return,
-        Ok(last) => format!("its log would end at entry {last}, although {durable} was durable"),
+    let problem = match unobserved(|| has_entry(&disk.after_power_cut(calls), Index(durable))) {
+        Ok(true) => return,
+        Ok(false) => format!("it would lack the committed entry {durable}, which was durable"),
         Err(error) => error.to_string(),
     };
     report!(NAME, "if member {member} lost its power now, {problem}");
 }
 
-/// Opens a storage, and returns the last index in its log or its snapshot.
-fn last_index(disk: &SimDisk) -> Result<u64, Error> {
+/// Opens a storage, and returns whether its snapshot or its log has the entry that was committed at
+/// `index`. That entry's id implies all earlier ones (Raft paper, §5.3).
+fn has_entry(disk: &SimDisk, index: Index) -> Result<bool, Error> {
     let options = Options { segment_bytes: Options::SEGMENT_BYTES_MIN };
-    let (_, log) = Wal::open(disk.attach(), options)?;
+    let (wal, log) = Wal::open(disk.attach(), options)?;
     let (_, snapshot, _) = Snapshots::open_checked(disk.attach())?;
 
     let snapshot = snapshot.map(|snapshot| snapshot.meta);
     log.check_snapshot(snapshot.as_ref())?;
-    Ok(log.last.index.0.max(snapshot.map_or(0, |meta| meta.last.index.0)))
+    if snapshot.is_some_and(|meta| meta.last.index >= index) {
+        return Ok(true);
+    }
+
+    // The simulator learns an entry's term only once a member applies it.
+    let committed_term = log_time::term_at(index.0);
+    Ok(wal.term(index).is_some_and(|term| committed_term.is_none_or(|known| known == term.0)))
 }
 
 /// Calls `work`, whose events the other checkers would otherwise take for the member's.

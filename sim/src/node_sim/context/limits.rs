@@ -23,7 +23,7 @@ const MESSAGE_QUEUES: [Limit; 4] =
 /// The limits on a number of items. One in bytes may be exceeded by the last item, a replication
 /// window by a probe, and that on outgoing calls by membership requests. `forwarded_requests_max`
 /// applies to proposals and to reads separately.
-const COUNTS: [Limit; 8] = [
+const COUNTS: [Limit; 7] = [
     Limit::Claims,
     Limit::IdempotencyKeys,
     Limit::IncomingCalls,
@@ -31,7 +31,6 @@ const COUNTS: [Limit; 8] = [
     Limit::Sessions,
     Limit::Tickets,
     Limit::WaitingRequests,
-    Limit::Watches,
 ];
 
 /// The possible shares of the limits that a run lowers.

@@ -2,7 +2,6 @@
 //! the setting `call_fault`.
 
 use super::{Nemesis, Planned};
-use crate::common::schedule::deviation;
 use crate::node_sim::schedule::CallFault;
 use crate::node_sim::world::calls;
 use crate::node_sim::world::host::ProcessFault;
@@ -78,7 +77,7 @@ impl Nemesis {
     pub(super) async fn fail_calls(&self, planned: &Planned, member: &Member) {
         let seed = self.plan.settings.seed ^ planned.time;
         if !calls::fail_during(member.node, seed, planned.sleep_for_duration()).await {
-            planned.deviate(deviation::NOT_TRIGGERED);
+            planned.deviate("the member made none of the kinds of calls that fail at this time");
         }
         sleep(DETECTION_TIME).await;
     }

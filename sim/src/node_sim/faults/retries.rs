@@ -50,9 +50,10 @@ impl Nemesis {
         let planned = self.plan.steps.iter().map(|(_, step)| step).filter(is_eligible).cloned();
         let affected = self.target(fault).map(|member| Action::Transfer { member: member.node });
 
-        // A retry may be refused, which is no deviation from the plan.
         let step = self.pick(planned.chain(affected.map(Step::from)))?;
-        let step = Step { is_optional: true, ..step };
-        Some(Planned { step, has_begun: Rc::default(), ..fault.clone() })
+
+        // The trace names each step by its number, so a retry needs one that the plan lacks.
+        let number = self.plan.steps.len() as u64 + fault.number;
+        Some(Planned { number, step, is_retry: true, has_begun: Rc::default(), ..fault.clone() })
     }
 }

@@ -13,6 +13,9 @@ use std::fmt;
 /// The number of consecutive seeds that have each procedure once.
 pub(crate) const PROCEDURE_COUNT: u64 = PROCEDURES.len() as u64;
 
+/// Ends the note in a trace that names the call with the fault.
+pub(crate) const HIT_NOTE: &str = "meets the fault";
+
 /// The methods that change nothing durable. A crash there equals one at the next change.
 const PASSIVE_METHODS: [&str; 12] = [
     "accept",

@@ -1,15 +1,18 @@
 //! Fails the calls that members and operators make of their disks and their network, or crashes the
-//! caller there. This module has no list of methods, so it covers a new one as it is.
+//! caller there. This module has no list of methods, so it treats a new one like all others.
 //!
 //! The setting `call_fault` hits the call with a given number. The action `fail-calls` fails some
 //! kinds of calls once each.
 
 use crate::common::random::Random;
+use crate::common::schedule::deviation;
 use crate::node_sim::context::RunState;
 use crate::node_sim::context::conditions::setting;
 use crate::node_sim::context::disturbances::Disturbances;
-use crate::node_sim::context::findings::{count_action, count_event, trace_note};
-use crate::node_sim::schedule::enumeration::NumberedCall;
+use crate::node_sim::context::findings::{
+    count_action, count_event, ensure, event_count, trace_note,
+};
+use crate::node_sim::schedule::enumeration::{HIT_NOTE, NumberedCall};
 use crate::node_sim::schedule::{CallFault, streams};
 use holm_wal::{Disk, SimDisk};
 use std::collections::{BTreeMap, BTreeSet};
@@ -20,6 +23,8 @@ use tokio::sync::Notify;
 
 /// The keyword under which each failed call is counted.
 pub(crate) const FAILED_CALL: &str = "fail-calls";
+/// The coverage event of the plan's `call_fault`.
+const HITS: &str = "faults at a numbered call";
 /// `fail-calls` chooses one in this many kinds of calls. With more, a frequent kind would always
 /// stop the member before it reaches a rare one.
 const FAILING_KINDS_ONE_IN: u64 = 8;
@@ -146,10 +151,19 @@ fn number_call(caller: &str, method: &str, file: &str) -> Option<CallFault> {
         return None;
     }
 
-    trace_note(|| "that call meets the planned fault".to_owned());
-    count_event("faults at a numbered call");
+    trace_note(|| format!("{} {HIT_NOTE}", NumberedCall { number, caller, method, file }));
+    count_event(HITS);
     record_fault();
     Some(setting(|settings| settings.call_fault))
+}
+
+/// Fails a run that has had too few calls for its fault, and so has tested nothing.
+pub(crate) fn check_fault_occurred() {
+    let planned = setting(|settings| settings.faulty_call);
+    let last = Calls::with(|calls| calls.last_number);
+    ensure(!are_numbered() || planned == 0 || event_count(HITS) > 0, deviation::CHECKER, || {
+        format!("`faulty_call` is {planned}, but the run has {last} calls; run `enumerate` on it")
+    });
 }
 
 fn record_fault() {
