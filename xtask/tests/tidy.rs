@@ -52,7 +52,8 @@ const LAYERS: [(&str, &str); 4] = [
     ),
     (
         "sim/src/",
-        "main guides cli fuzz core_sim enumeration any_schedule experiment node_sim restarts check protocol common",
+        "main guides cli fuzz core_sim enumeration any_schedule experiment node_sim restarts check \
+         protocol common",
     ),
     (
         "sim/core/src/",

@@ -19,11 +19,11 @@ pub mod log_model;
 pub mod machine;
 pub mod membership;
 pub mod protocol;
-#[doc(hidden)]
-pub mod reached;
 pub mod reads;
 pub mod replication;
 
+#[doc(hidden)]
+pub use crate::common::reached;
 use crate::common::schedule::deviation;
 pub use crate::common::violation::Violation;
 pub use crate::compat::checkers::*;

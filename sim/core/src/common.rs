@@ -10,6 +10,7 @@ pub mod machine;
 pub mod outage;
 pub mod outcome;
 pub mod random;
+pub mod reached;
 pub mod restart_states;
 pub mod schedule;
 pub mod units;

@@ -16,7 +16,7 @@ impl Violation {
     #[doc(hidden)]
     #[track_caller]
     pub fn found(checker: &'static str, says: String) -> Self {
-        crate::checkers::reached::record();
+        super::reached::record();
         Self { checker, says }
     }
 

@@ -56,14 +56,18 @@ impl Times {
     /// Returns the time that the leader of `first`, the first entry of a term, can have measured
     /// since the creation of the `previous` entry.
     fn measured_between(&self, previous: EntryId, first: EntryId) -> u64 {
-        let reading_at = |entry: EntryId| {
-            let (leader, _) = self.elections.get(&first.term)?;
+        let reading_at = |entry: EntryId, member: u64| {
             let (_, readings) = self.readings.range(entry..).next()?;
-            Some(readings.get(leader).copied().unwrap_or(0))
+            Some(readings.get(&member).copied().unwrap_or(0))
         };
-        reading_at(first)
-            .zip(reading_at(previous))
-            .map_or(0, |(end, start)| end.saturating_sub(start))
+        let measured_by =
+            |member| Some(reading_at(first, member)?.saturating_sub(reading_at(previous, member)?));
+
+        // A leader that stops in the iteration of its election is never seen, so it may be anyone.
+        let leader = self.elections.get(&first.term).map(|(leader, _)| *leader);
+        let members = self.clocks.keys().copied();
+        let candidates = members.filter(|member| leader.is_none_or(|leader| leader == *member));
+        candidates.filter_map(measured_by).max().unwrap_or(0)
     }
 }
 

@@ -21,7 +21,7 @@ const FOUNDERS: u64 = 3;
 const FAULTS_END: u64 = SECOND;
 /// The time at which a procedure begins, once the log has some entries.
 const BEGINNING: u64 = 300 * MILLISECOND;
-/// Long enough for an election, and for two snapshots of the other members.
+/// Long enough for an election.
 const ABSENCE: u64 = 500 * MILLISECOND;
 /// The client of a procedure's own requests.
 const OPERATOR: u64 = 40;
@@ -36,9 +36,7 @@ pub(crate) const PROCEDURES: [(&str, Addition); 11] = [
     ("restore", Plan::add_staged_restore),
     ("join", Plan::add_join),
     ("snapshot and compaction", |plan, _| plan.settings.snapshot_entries = 3),
-    ("install", |plan, random| {
-        plan.add(BEGINNING, Action::Kill { member: founder(random), lasting: ABSENCE });
-    }),
+    ("install", Plan::add_install),
     ("truncation", |plan, _| plan.add(BEGINNING, Action::IsolateLeader { lasting: ABSENCE })),
     ("recovery", |plan, random| {
         plan.add(BEGINNING, Action::BackUp { client: OPERATOR, at: founder(random) });
@@ -46,10 +44,7 @@ pub(crate) const PROCEDURES: [(&str, Addition); 11] = [
     ("repair of a log", |plan, random| {
         plan.add(BEGINNING + random.below(ABSENCE), Action::CorruptLog { member: founder(random) });
     }),
-    ("repair of a database", |plan, random| {
-        plan.settings.adversarial_databases = true;
-        plan.add(BEGINNING, Action::LoseDatabase { member: founder(random) });
-    }),
+    ("repair of a database", Plan::add_database_repair),
     ("readmission", |plan, random| {
         plan.add(BEGINNING, Action::Wipe { member: founder(random), lasting: MILLISECOND });
     }),
@@ -152,6 +147,23 @@ impl Plan {
     fn add_staged_restore(&mut self, random: &mut Random) {
         self.add_feature(Feature::Restore, 0, random);
         self.settings.faults_during_formation = true;
+    }
+
+    /// Stops a member, and compacts the others' logs meanwhile. A backup also requests a snapshot.
+    fn add_install(&mut self, random: &mut Random) {
+        let member = founder(random);
+        self.add(0, Action::Kill { member, lasting: FAULTS_END });
+        for at in (1..=FOUNDERS).filter(|other| *other != member) {
+            self.add(BEGINNING + ABSENCE, Action::BackUp { client: OPERATOR + at, at });
+        }
+    }
+
+    /// Deletes a database, after a compaction of the log from which it could be rebuilt.
+    fn add_database_repair(&mut self, random: &mut Random) {
+        let member = founder(random);
+        self.settings.adversarial_databases = true;
+        self.add(BEGINNING, Action::BackUp { client: OPERATOR, at: member });
+        self.add(BEGINNING, Action::LoseDatabase { member });
     }
 
     /// Adds a machine beside member 1, which joins with a ticket or is added by the operator.
