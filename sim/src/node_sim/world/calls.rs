@@ -22,7 +22,7 @@ use std::sync::{Arc, Mutex};
 use tokio::sync::Notify;
 
 /// The keyword under which each failed call is counted.
-pub(crate) const FAILED_CALL: &str = "fail-calls";
+const FAILED_CALL: &str = "fail-calls";
 /// The coverage event of the plan's `call_fault`.
 const HITS: &str = "faults at a numbered call";
 /// `fail-calls` chooses one in this many kinds of calls. With more, a frequent kind would always

@@ -212,7 +212,7 @@ impl Files {
 }
 
 pub(crate) fn has_file(disk: &SimDisk, prefix: &str) -> bool {
-    disk.duplicate().attach().list().unwrap_or_default().iter().any(|name| name.starts_with(prefix))
+    disk.attach().list().unwrap_or_default().iter().any(|name| name.starts_with(prefix))
 }
 
 impl Register {

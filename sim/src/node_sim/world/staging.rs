@@ -146,7 +146,7 @@ pub(super) async fn repeat(state: &MemberState, env: &Environment) -> bool {
     let Some(origin) = Staging::with(|staging| staging.origin.clone()) else { return true };
     let is_chosen = state.is_founder.load(Ordering::Relaxed) && state.host.random().one_in(3);
     let is_new_disk = node <= state.plan().founders()
-        && state.host.disk().duplicate().attach().list().is_ok_and(|names| names.is_empty());
+        && state.host.disk().attach().list().is_ok_and(|names| names.is_empty());
     if !is_chosen && !is_new_disk && !Staging::with(|staging| staging.unfinished.contains(&node)) {
         return true;
     }
