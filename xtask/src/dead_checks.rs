@@ -17,6 +17,15 @@ const RUNS: [&str; 4] = [
      --known-seeds sim/node-mutations.txt",
 ];
 
+/// The arguments of `holm-sim` for mutations of the core or the node that reach a check only in
+/// another kind of run than their own.
+const FAILING_RUNS: [&str; 3] = [
+    "mutants --everywhere --only WitnessAlwaysActive --starts 1 --control-seeds 0 \
+     --past-violations 1 --known-seeds sim/node-mutations.txt",
+    "sweep --witness --guarantees-only --mutation RedundantTooEarly --seeds 2..3",
+    "sweep --world couriers --mutation NoTermJump --seeds 3..4",
+];
+
 /// The functions and macros that report a violation.
 const REPORTERS: [&str; 6] =
     ["ensure(", "report!(", "report_violation(", "Violation::found(", ".require(", ".violation("];
@@ -61,6 +70,13 @@ fn record_runs(record: &Path) -> Result<(), String> {
         let mut command = cargo(&arguments.split_whitespace().collect::<Vec<_>>());
         command.env(VARIABLE, record);
         run(command)?;
+    }
+
+    // A run that passes, or does not start, leaves its check in the list.
+    for arguments in FAILING_RUNS {
+        let mut command = cargo(&["sim-run", "--features", "mutations", "--"]);
+        command.args(arguments.split_whitespace()).env(VARIABLE, record);
+        _ = run(command);
     }
     Ok(())
 }

@@ -32,6 +32,10 @@ holm_raft_core::mutations! {
     ReadSometimesLost,
     /// A follower refuses linearizable reads instead of asking its leader.
     FollowerRefusesReads,
+    /// A promotion makes a learner a joining member, even if its disk has failed.
+    PromotionNotChecked,
+    /// A member with an outdated build is refused, but not reported.
+    OutdatedMemberUnreported,
     /// A changed overview waits as long as an unchanged one.
     ChangedOverviewDelayed,
     /// An unchanged announcement is repeated on every tick.

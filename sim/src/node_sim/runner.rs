@@ -30,7 +30,7 @@ use crate::node_sim::world::host::switch_off;
 use crate::node_sim::world::member::Member;
 use crate::node_sim::world::network::{LinkSecurity, Net, RelayFaults};
 use crate::node_sim::world::register::Register;
-use crate::node_sim::world::{calls, older_builds, origin};
+use crate::node_sim::world::{calls, origin};
 use crate::node_sim::{context, workloads};
 use crate::trace::{Place, TraceEvent, VERSION};
 use holm_raft_core::probe;
@@ -232,7 +232,7 @@ async fn run_phases(
     spawn_local(nemesis.clone().upgrade_outdated_members());
     let copies = spawn_local(nemesis.clone().monitor_copies());
     nemesis.run_with_call_fault().await;
-    older_builds::upgrade_all(members);
+    nemesis.upgrade_all().await;
 
     trace_event(|| TraceEvent::Phase { phase: "liveness" });
     nemesis.check_recovery().await;
@@ -353,7 +353,7 @@ async fn run_closing_scenarios(nemesis: &Nemesis) {
     }
     // The scenario needs clock entries that are frequent compared with its TTL.
     if is_selected(2, 0) && plan.settings.tick <= IDLE_EXPIRY_TICK_MICROS_MAX {
-        idle_expiry::check(members).await;
+        idle_expiry::check(nemesis).await;
     }
 
     if is_selected(7, 1) {

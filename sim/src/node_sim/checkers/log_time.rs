@@ -9,7 +9,7 @@
 
 use crate::node_sim::context::RunState;
 use crate::node_sim::context::findings::{ensure, now};
-use holm_raft_core::{Entry, EntryId, EntryKind, Index, StatusSummary, Term};
+use holm_raft_core::{Entry, EntryId, EntryKind, Index, Raft, StatusSummary, Term};
 use holm_runtime::Clock;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -55,19 +55,14 @@ impl RunState for Times {}
 impl Times {
     /// Returns the time that the leader of `first`, the first entry of a term, can have measured
     /// since the creation of the `previous` entry.
-    fn measured_between(&self, previous: EntryId, first: EntryId) -> u64 {
+    fn measured_between(&self, previous: EntryId, first: EntryId) -> Option<u64> {
         let reading_at = |entry: EntryId, member: u64| {
             let (_, readings) = self.readings.range(entry..).next()?;
             Some(readings.get(&member).copied().unwrap_or(0))
         };
-        let measured_by =
-            |member| Some(reading_at(first, member)?.saturating_sub(reading_at(previous, member)?));
 
-        // A leader that stops in the iteration of its election is never seen, so it may be anyone.
-        let leader = self.elections.get(&first.term).map(|(leader, _)| *leader);
-        let members = self.clocks.keys().copied();
-        let candidates = members.filter(|member| leader.is_none_or(|leader| leader == *member));
-        candidates.filter_map(measured_by).max().unwrap_or(0)
+        let (leader, _) = *self.elections.get(&first.term)?;
+        Some(reading_at(first, leader)?.saturating_sub(reading_at(previous, leader)?))
     }
 }
 
@@ -83,6 +78,14 @@ pub(crate) fn expect_expiry(index: Index, ttl: Duration) {
         times.due_ms = due_ms;
         times.idle_since_micros = now();
     });
+}
+
+/// Records the leader of a term at its first output, because it may stop in the same iteration.
+pub(crate) fn record_output(node: u64, raft: &Raft) {
+    let status = raft.status_summary();
+    if status.role == "leader" {
+        Times::with(|times| _ = times.elections.entry(status.term).or_insert((node, now())));
+    }
 }
 
 /// Records a leader's clock after an iteration of its driver, and checks that the leader does not
@@ -131,7 +134,8 @@ pub(crate) fn record_committed(&Entry { id, time, kind, .. }: &Entry) {
         // A new leader continues from the previous entry's time, with a clock of its own.
         let previous = times.committed.values().next_back();
         if let Some((previous, before)) = previous.filter(|(previous, _)| previous.term < id.term) {
-            let latest = before.saturating_add(times.measured_between(*previous, id));
+            let measured = times.measured_between(*previous, id).unwrap_or(0);
+            let latest = before.saturating_add(measured);
             ensure((*before..=latest).contains(&time.0), FOLLOWS_CLOCK, || {
                 format!("entry {id} begins its term at log time {time} ms, after {before} ms")
             });

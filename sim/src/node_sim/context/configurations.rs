@@ -259,3 +259,29 @@ fn check_configuration(members: &[ConfiguredMember]) {
         report!(NAME, "new incarnation {incarnation:016x} of member {node} is a voter");
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::node_sim::checkers::failed_checker;
+
+    /// Forms a cluster of member 1, and then gives member 2 each of `roles` in turn.
+    fn check_join(roles: &'static [MemberRole]) -> Option<&'static str> {
+        failed_checker(move || {
+            let founder = ConfiguredMember { node: 1, incarnation: 1, role: Voter };
+            check_configuration(std::slice::from_ref(&founder));
+
+            for &role in roles {
+                let joiner = ConfiguredMember { node: 2, incarnation: 1, role };
+                check_configuration(&[founder.clone(), joiner]);
+            }
+        })
+    }
+
+    #[test]
+    fn new_incarnation_as_voter_fails() {
+        assert_eq!(check_join(&[Joining, Incoming, Voter]), None);
+        assert_eq!(check_join(&[Incoming]), Some(NAME));
+        assert_eq!(check_join(&[Voter]), Some(NAME));
+    }
+}

@@ -10,7 +10,7 @@ use crate::node_sim::context::findings::{count_event, report};
 use crate::node_sim::context::{limits, wait_until};
 use crate::node_sim::world::any_node::with_node;
 use crate::node_sim::world::member::{Member, configured};
-use crate::node_sim::world::older_builds::{is_outdated, oldest_build};
+use crate::node_sim::world::older_builds::{self, is_outdated, oldest_build};
 use holm_runtime::health::error_cause::ErrorCause;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
@@ -58,12 +58,23 @@ impl Nemesis {
     pub(crate) async fn upgrade_outdated_members(self) {
         loop {
             sleep(self.plan.sample_interval()).await;
-            let outdated =
-                configured(&self.members).find(|member| is_outdated(member.node) && member.is_up());
-            if let Some(member) = outdated {
+            if let Some(member) = self.outdated_member() {
                 self.as_transient_fault(self.upgrade_when_reported(member)).await;
             }
         }
+    }
+
+    /// Gives all machines the current build, once the faults have ended.
+    pub(crate) async fn upgrade_all(&self) {
+        // An upgrade would end the wait for a report before that is overdue.
+        let is_handled = || self.outdated_member().is_none();
+        wait_until(self.recovery_timeout(), self.plan.sample_interval(), is_handled).await;
+
+        older_builds::upgrade_all(&self.members);
+    }
+
+    fn outdated_member(&self) -> Option<&Member> {
+        configured(&self.members).find(|member| is_outdated(member.node) && member.is_up())
     }
 
     async fn upgrade_when_reported(&self, member: &Member) {
@@ -77,7 +88,11 @@ impl Nemesis {
         // The report is due after half of the wait without another fault.
         let timeout = self.recovery_timeout() / 2;
         let mut disturbed_at = Instant::now();
+        let mut led_at = disturbed_at;
         let has_ended = wait_until(timeout, self.plan.sample_interval(), || {
+            if self.leader().is_some_and(|leader| leader.node != id) {
+                led_at = Instant::now();
+            }
             if !self.is_only_fault(member)
                 || !member.is_formed()
                 || self.leader().is_none_or(|leader| leader.node == id)
@@ -86,12 +101,18 @@ impl Nemesis {
             }
             is_reported() || !is_outdated(id)
         });
-        if !has_ended.await && disturbed_at.elapsed() > timeout / 2 {
+        let has_ended = has_ended.await;
+        if !has_ended && disturbed_at.elapsed() > timeout / 2 {
             report!(
                 "an outdated member is refused",
                 "the leader accepts member {id} with {}",
                 builds::of(id)
             );
+        }
+
+        // Other faults only postpone the verdict, but a leaderless cluster may need the member.
+        if !has_ended && led_at.elapsed() < timeout / 2 {
+            return;
         }
 
         // If a fault has stopped the machine, the wait begins again after that fault.

@@ -46,6 +46,7 @@ pub(super) fn observe(probe: Probe<'_>) {
             cluster::record_redundancy(current_member(), raft);
             cluster::record_failed_disks(current_member(), raft);
             hold_time::check(current_member(), raft);
+            log_time::record_output(current_member(), raft);
             protocol::observe(probe);
         }
         Probe::Started { .. } | Probe::Handling(..) | Probe::Releasing(..) | Probe::Screened(_) => {

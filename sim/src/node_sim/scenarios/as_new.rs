@@ -235,11 +235,8 @@ async fn compare_with_restart(nemesis: &Nemesis) {
         members.iter().all(|member| member.is_up())
     })
     .await;
-    for (member, old) in members.iter().zip(&inventories) {
-        if let Some(excess) = old.find_excess_segments(member) {
-            report!(AS_NEW, "{excess}");
-        }
-    }
+    let mut pairs = members.iter().zip(&inventories);
+    let excess_segments = pairs.find_map(|(member, old)| old.find_excess_segments(member));
 
     // The new processes need time to learn what the old ones knew.
     nemesis.check_liveness().await;
@@ -253,7 +250,7 @@ async fn compare_with_restart(nemesis: &Nemesis) {
         find_difference().is_none()
     })
     .await;
-    if let Some(difference) = find_difference() {
+    if let Some(difference) = excess_segments.or_else(find_difference) {
         report!(AS_NEW, "{difference}");
     }
 

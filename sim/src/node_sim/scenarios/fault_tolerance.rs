@@ -1,7 +1,7 @@
 //! Tests the answer of `Node::fault_tolerance`.
 //!
 //! Invariants:
-//! - After a loss that is reported to keep the quorum, writes continue, and none is lost.
+//! - After a loss that is reported to keep the quorum, writes continue.
 //! - Once a cluster has settled, every loss that leaves a connected quorum is reported as such.
 //! - Whenever a loss is reported to keep the writes, they have reached another member's disk.
 
@@ -12,7 +12,6 @@ use crate::node_sim::context::{cluster, wait_until};
 use crate::node_sim::faults::Nemesis;
 use crate::node_sim::world::any_node::with_node;
 use crate::node_sim::world::member::{Member, configured};
-use crate::node_sim::world::register::Register;
 use holm_runtime::{Loss, Role};
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
@@ -24,32 +23,21 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 impl Nemesis {
     /// Switches off more and more members, for as long as a random member reports that their loss
-    /// keeps the quorum. Checks each time that writes continue, and that none is lost.
+    /// keeps the quorum. Checks each time that writes continue. A lost write is a lost committed
+    /// entry, which every run checks.
     pub(crate) async fn fail_while_tolerated(&self) {
         let mut down = Vec::new();
         let mut numbers = 0..;
-        let mut written = Vec::new();
 
         loop {
             let deadline = Instant::now() + self.recovery_timeout();
             for number in numbers.by_ref() {
                 if self.write(CLIENT, number, &[]).await {
-                    written.push(number);
                     break;
                 } else if Instant::now() > deadline {
                     return report!(NAME, "writes stop without {}", describe::members(&down));
                 }
                 sleep(POLL_INTERVAL).await;
-            }
-
-            let written = written.clone();
-            let has_all = move |state: &Register| {
-                written.iter().all(|number| state.has_applied(CLIENT, *number))
-            };
-            if let Some(node) = self.leader().and_then(Member::running) {
-                ensure(node.read(has_all).await != Ok(false), NAME, || {
-                    format!("a write is lost with {}", describe::members(&down))
-                });
             }
 
             let Some(loss) = self.pick_tolerated_loss(&down).await else { break };

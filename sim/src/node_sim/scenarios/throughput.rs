@@ -88,17 +88,16 @@ impl Nemesis {
         let padding_bytes = self.pick(PADDING_BYTES.into_iter()).expect("the list is not empty");
 
         // The leadership may move to a faster disk, for which another bound holds.
-        for _ in 0..self.plan.founders() {
+        for retries in (0..self.plan.founders()).rev() {
             let term = cluster::highest_term();
             match self.saturate_leader(padding_bytes).await {
                 Ok(()) => return count_event("throughputs within their bound"),
-                Err(failure) if cluster::highest_term() == term => {
+                Err(failure) if retries == 0 || cluster::highest_term() == term => {
                     return report_violation(NAME, failure);
                 }
                 Err(_) => self.require_progress("after an election under load").await,
             }
         }
-        report_violation(NAME, "the leader keeps changing under load".to_owned());
     }
 
     /// Compares the leader's throughput with its bound, and checks that the followers keep up.

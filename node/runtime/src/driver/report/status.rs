@@ -412,6 +412,7 @@ fn find_refusal(cx: &Context, sources: Sources<'_>, node: NodeId) -> Option<(Err
             return Some((ErrorCause::RolledBack, message.clone()));
         }
         if cx.capabilities.outdated.contains(&node) {
+            bug!(OutdatedMemberUnreported => return None);
             return Some((ErrorCause::Outdated, describe_outdated()));
         }
     }

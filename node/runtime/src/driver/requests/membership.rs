@@ -428,6 +428,9 @@ fn change_steps(
     bug!(LearnerAlwaysBehind => if let Change::Promote { .. } = change {
         return Err(Refusal::Behind { node });
     });
+    bug!(PromotionNotChecked => if let Change::Promote { .. } = change {
+        return Ok(vec![Step::Joining(existing()?.clone())]);
+    });
     let step = match change {
         // `epoch_of` below stamps a new member's info with the cluster's epoch, the number that
         // identifies the cluster's history.
