@@ -333,7 +333,9 @@ impl IdentityCheck {
             _ => return Ok(false),
         };
 
-        let initial = reference.and_then(|identity| identity.initial);
+        // A leader that has lost its record states nothing until it has learned from a peer.
+        let stated = || peers().filter(|peer| peer.is_established).find_map(|peer| peer.initial);
+        let initial = reference.and_then(|identity| identity.initial.or_else(stated));
         let comparison = contents.compare(initial);
         let hold = match comparison {
             // If the comparison is inconclusive, fetch another member's database. Without a
@@ -385,8 +387,11 @@ impl IdentityCheck {
         }
 
         let peers = cx.capabilities.identities().map(|(_, peer)| peer);
-        let mut peers = peers.filter(|peer| peer.is_established && peer.machine.matches(machine));
-        self.own.initial = peers.find_map(|peer| peer.initial);
+        let peers = peers.filter(|peer| peer.is_established && peer.machine.matches(machine));
+
+        // The record is permanent, so one peer's wrong record must not spread.
+        let mut stated = peers.filter_map(|peer| peer.initial);
+        self.own.initial = stated.next().filter(|first| stated.all(|other| other == *first));
         self.needs_save |= self.own.initial.is_some();
     }
 

@@ -154,3 +154,19 @@ async fn database_exchanged_before_first_election_is_refused() {
     write_directly(&cluster, 1, &[7]);
     assert!(refusal(&cluster, 1).await.contains("does not explain"));
 }
+
+#[tokio::test(start_paused = true)]
+async fn lost_record_of_initial_state_is_learned_from_peers() {
+    let (cluster, calls) = (Banks::on(Medium::Files, 3), Calls::default());
+    (1..=3).for_each(|node| write_directly(&cluster, node, &[100]));
+    let [_first, _second, third] = calls.open_three(&cluster).await;
+    deposit(&third, 1, "key").await;
+    third.snapshot().await.unwrap();
+    third.shutdown().await;
+
+    let path = cluster.path(3, "log/state-machine");
+    let record = fs::read(&path).unwrap();
+    fs::remove_file(&path).unwrap();
+    let _third = calls.open(&cluster, 3).await;
+    wait_until(async || fs::read(&path).is_ok_and(|learned| learned == record)).await;
+}
