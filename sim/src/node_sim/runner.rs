@@ -154,8 +154,7 @@ async fn simulate(plan: &Plan) {
     let net = create_network(plan);
     conditions::choose(plan);
 
-    // A fault at a call may keep any later step from running as written.
-    if plan.settings.exact && plan.settings.faulty_call == 0 {
+    if plan.settings.exact {
         findings::require_exactness();
     }
     let members = Rc::new(Member::create_all(&shared, &net));
@@ -353,7 +352,7 @@ async fn run_closing_scenarios(nemesis: &Nemesis) {
     }
     // The scenario needs clock entries that are frequent compared with its TTL.
     if is_selected(2, 0) && plan.settings.tick <= IDLE_EXPIRY_TICK_MICROS_MAX {
-        idle_expiry::check(nemesis).await;
+        idle_expiry::check(members).await;
     }
 
     if is_selected(7, 1) {

@@ -150,6 +150,11 @@ pub(crate) fn require_exactness() {
     Findings::with(|findings| findings.deviations = Deviations::exact());
 }
 
+/// Ends the effect of [`require_exactness`].
+pub(crate) fn allow_deviations() {
+    Findings::with(|findings| findings.deviations = Deviations::default());
+}
+
 /// Reports that the step with this number, from 1, does not happen as written.
 pub(crate) fn deviate(number: u64, step: &Step<impl AnyAction>, reason: impl Display) {
     if !has_violation() {

@@ -7,7 +7,6 @@
 use crate::common::excuse::Excuse;
 use crate::node_sim::checkers::log_time;
 use crate::node_sim::context::findings::{count_event, has_violation, now, report};
-use crate::node_sim::faults::Nemesis;
 use crate::node_sim::workloads::clients::tolerate;
 use crate::node_sim::world::member::Member;
 use crate::node_sim::world::register::{Change, Command, LATEST_TTL, Register};
@@ -30,8 +29,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Writes an entry with a TTL, then kills one leader after another, and checks that the entry
 /// expires neither early nor late. Gives no verdict if a request fails or an election intervenes.
-pub(crate) async fn check(nemesis: &Nemesis) {
-    let Some((_, node)) = wait_for_leader(nemesis).await else { return };
+pub(crate) async fn check(members: &[Member]) {
+    let Some((_, node)) = wait_for_leader(members).await else { return };
 
     // Applying any command also writes an entry under the client's number to the table `latest`,
     // with a TTL of `LATEST_TTL`. The command's other fields are irrelevant.
@@ -42,7 +41,7 @@ pub(crate) async fn check(nemesis: &Nemesis) {
 
     let is_present = |state: &Register| state.latest().get(&CLIENT).is_some();
     for _ in 0..TENURES_MAX {
-        let Some((member, node)) = wait_for_leader(nemesis).await else { return };
+        let Some((member, node)) = wait_for_leader(members).await else { return };
         let term = node.status_now().term;
         sleep(TENURE).await;
 
@@ -71,11 +70,11 @@ pub(crate) async fn check(nemesis: &Nemesis) {
     report!(NAME, "an entry with a TTL of {LATEST_TTL:?} outlived {total_tenure:?} of leadership");
 }
 
-/// Waits about ten seconds for a leader that can serve a read. Returns `None` after a violation or
-/// a timeout.
-async fn wait_for_leader(nemesis: &Nemesis) -> Option<(&Member, Node<Register>)> {
+/// Waits about ten seconds for a leader that can serve a read. Returns `None` after a violation,
+/// which includes a timeout.
+async fn wait_for_leader(members: &[Member]) -> Option<(&Member, Node<Register>)> {
     for _ in 0..LEADER_POLLS_MAX {
-        let running = nemesis.members.iter().filter_map(|member| Some((member, member.running()?)));
+        let running = members.iter().filter_map(|member| Some((member, member.running()?)));
         for (member, node) in running {
             if node.status_now().role() == Role::Leader && node.read(|_| ()).await.is_ok() {
                 return Some((member, node)).filter(|_| !has_violation());
@@ -84,7 +83,6 @@ async fn wait_for_leader(nemesis: &Nemesis) -> Option<(&Member, Node<Register>)>
         sleep(POLL_INTERVAL).await;
     }
 
-    // The general check names the members that serve no reads.
-    nemesis.check_liveness().await;
+    report!("liveness", "no leader serves a read, although all members are running");
     None
 }

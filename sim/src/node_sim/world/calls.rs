@@ -10,7 +10,7 @@ use crate::node_sim::context::RunState;
 use crate::node_sim::context::conditions::setting;
 use crate::node_sim::context::disturbances::Disturbances;
 use crate::node_sim::context::findings::{
-    count_action, count_event, ensure, event_count, trace_note,
+    self, count_action, count_event, ensure, event_count, trace_note,
 };
 use crate::node_sim::schedule::enumeration::{HIT_NOTE, NumberedCall};
 use crate::node_sim::schedule::{CallFault, streams};
@@ -154,6 +154,9 @@ fn number_call(caller: &str, method: &str, file: &str) -> Option<CallFault> {
     trace_note(|| format!("{} {HIT_NOTE}", NumberedCall { number, caller, method, file }));
     count_event(HITS);
     record_fault();
+
+    // The fault may keep any later step from running as written.
+    findings::allow_deviations();
     Some(setting(|settings| settings.call_fault))
 }
 
