@@ -190,13 +190,14 @@ pub mod backup {
     //! permanently lost its quorum, [`Recovery`] lets a surviving member continue. Both operations
     //! can lose acknowledged commands, and start a new [epoch](crate::Node::epoch). [`import`]
     //! starts a new cluster from an existing database. [`stage`] and [`stage_import`] restore or
-    //! import machine by machine.
+    //! import machine by machine. [`replay`] shows the history in a data directory, and rewinds to
+    //! any state of it.
 
     #[doc(inline)]
     pub use holm_runtime::{
         Backup, BackupError, BackupFile, BackupHeader, BackupVerifier, NodeIds, RecoverError,
-        Recovery, RecoverySummary, RestoreError, Restored, Staged, import, import_into, restore,
-        restore_from, stage, stage_from, stage_import,
+        Recovery, RecoverySummary, Replay, ReplayError, ReplayStep, RestoreError, Restored, Staged,
+        import, import_into, replay, restore, restore_from, stage, stage_from, stage_import,
     };
 }
 

@@ -11,7 +11,7 @@ use crate::error::Error;
 use crate::log::format::Identity;
 use crate::log::{Options, Wal};
 use crate::recovery::replay::Replay;
-use holm_raft_core::{Entry, EntryId, HardState, Index, LogStart};
+use holm_raft_core::{Entry, EntryId, HardState, Index, LogStart, Term};
 use std::ops::RangeInclusive;
 use std::path::Path;
 use std::sync::Arc;
@@ -44,7 +44,9 @@ impl ReadOnlyWal {
         Self::from_disk(Arc::new(disk))
     }
 
-    fn from_disk(disk: Arc<dyn Disk>) -> Result<Self, Error> {
+    /// Like [`open`](Self::open), for any disk.
+    #[doc(hidden)]
+    pub fn from_disk(disk: Arc<dyn Disk>) -> Result<Self, Error> {
         let replay = Replay::run_unlocked(&*disk)?;
         let table = replay.table.ok_or(Error::Absent)?;
         let identity = replay.identity.ok_or(Error::Absent)?;
@@ -65,6 +67,13 @@ impl ReadOnlyWal {
     #[must_use]
     pub fn last(&self) -> EntryId {
         self.wal.last()
+    }
+
+    /// The term of the entry at `index`, if that is the start or an entry of the view.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn term(&self, index: Index) -> Option<Term> {
+        self.wal.term(index)
     }
 
     /// The last term and vote in the view.

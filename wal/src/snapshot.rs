@@ -85,6 +85,27 @@ impl Snapshots {
         Self::open_with_scope(disk, VerifyScope::All)
     }
 
+    /// Reads the intact snapshots, oldest first, and changes nothing. Another process may be using
+    /// the disk.
+    ///
+    /// # Errors
+    /// [`Error::Version`] for an unsupported format version, or any I/O error.
+    #[doc(hidden)]
+    pub fn read_intact(disk: &dyn Disk) -> Result<Vec<Snapshot>, Error> {
+        let names = disk.list().map_err(Error::io("listing", "the snapshots' directory"))?;
+
+        let mut intact = Vec::new();
+        for name in names.chunks(1) {
+            let Some(snapshot) = read_newest_intact(disk, name, &mut Vec::new())? else { continue };
+
+            // The file may have been freed between its verification and this copy.
+            if crc32fast::hash(&snapshot.data) == snapshot.id().checksum {
+                intact.push(snapshot);
+            }
+        }
+        Ok(intact)
+    }
+
     /// Finds the newest intact snapshot and any resumable transfer, and removes unfinished snapshot
     /// files.
     fn open_with_scope(

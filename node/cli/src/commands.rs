@@ -18,6 +18,7 @@ mod keys;
 mod kv;
 mod lock;
 mod locks;
+mod log;
 #[cfg(test)]
 mod manual;
 mod members;
@@ -26,6 +27,7 @@ mod recover;
 #[cfg(unix)]
 mod reload;
 mod rendezvous;
+mod retained;
 mod serve;
 mod settings;
 mod snapshot;
@@ -128,6 +130,7 @@ fn run(command: Command) -> Result<ExitCode, Failure> {
         Command::LockHelper(helper) => helper.run(),
         Command::Locks(args) => block_on(locks::run(&args)),
         Command::Inspect { target: Inspect::Wal(args) } => return inspect::wal(&args),
+        Command::Inspect { target: Inspect::Log(args) } => log::run(&args),
         Command::Inspect { target: Inspect::Backup(args) } => backup::inspect(&args),
         Command::Inspect { target: Inspect::Bundle(args) } => courier::inspect::run(&args),
         #[cfg(unix)]
@@ -151,6 +154,9 @@ fn run(command: Command) -> Result<ExitCode, Failure> {
         }
         Command::Bench(args) => block_on(bench::run(&args)),
 
+        Command::Counter {
+            action: CounterAction::Get { name, backup: Some(file), .. }, ..
+        } => kv::backup::get_counter(&file, &name),
         Command::Counter { action, client_args } => {
             block_on(client::counter(&client_args, &action))
         }
@@ -291,7 +297,7 @@ enum Command {
         #[command(flatten)]
         client_args: ClientArgs,
     },
-    /// Save a consistent snapshot of a running cluster to a file
+    /// Save the state of a running cluster, or an earlier state from a member's log, to a file
     #[command(after_help = backup::BACKUP_EXAMPLES)]
     Backup(backup::BackupArgs),
     /// Compact the members' logs now, to free disk space
@@ -314,7 +320,7 @@ enum Command {
         #[command(flatten)]
         client_args: ClientArgs,
     },
-    /// Verify a log, backup or bundle without modifying it
+    /// Read or verify a log, backup or bundle without modifying it
     Inspect {
         #[command(subcommand)]
         target: Inspect,
@@ -375,6 +381,9 @@ enum Command {
 
 #[derive(Subcommand)]
 enum Inspect {
+    /// List what each entry of a member's log did, to find the index for `holm backup --at`
+    #[command(after_help = log::EXAMPLES)]
+    Log(log::LogArgs),
     /// Print the segments and records of a write-ahead log, and report corruption
     #[command(after_help = inspect::EXAMPLES)]
     Wal(inspect::WalArgs),
@@ -403,6 +412,9 @@ enum CounterAction {
     Get {
         /// Counter name
         name: String,
+        /// Read this backup file instead of the cluster
+        #[arg(long, value_name = "FILE", conflicts_with = "consistency")]
+        backup: Option<std::path::PathBuf>,
         /// Read consistency; local reads the contacted member's state, which may be stale
         #[arg(long, value_enum, default_value = "linearizable")]
         consistency: Consistency,

@@ -27,6 +27,17 @@ impl Spinner {
         Self::with_style(ProgressBar::new_spinner(), template, message)
     }
 
+    /// Creates a progress bar for a job on `count` log entries.
+    pub(crate) fn for_entries(message: impl Into<String>, count: u64) -> Self {
+        let template = "{msg} {wide_bar} {pos}/{len} entries {elapsed}";
+        Self::with_style(ProgressBar::new(count), template, message)
+    }
+
+    /// Hides the line while `print` writes to the terminal.
+    pub(crate) fn suspend<T>(&self, print: impl FnOnce() -> T) -> T {
+        self.0.suspend(print)
+    }
+
     pub(crate) fn set(&self, position: u64) {
         self.0.set_position(position);
     }

@@ -67,6 +67,7 @@ pub use storage::backup::{Backup, BackupError, BackupFile, BackupHeader, BackupV
 pub use storage::import::{import, import_into, stage_import};
 pub use storage::open::OpenError;
 pub use storage::recover::{NodeIds, RecoverError, Recovery, RecoverySummary};
+pub use storage::replay::{Replay, ReplayError, ReplayStep, replay};
 pub use storage::restore::{RestoreError, Restored, restore, restore_from};
 pub use storage::stage::{Staged, stage, stage_from};
 

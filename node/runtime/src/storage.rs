@@ -23,6 +23,7 @@ pub(crate) mod previous_run;
 pub(crate) mod promise;
 pub(crate) mod record_file;
 pub mod recover;
+pub mod replay;
 pub mod restore;
 pub mod stage;
 pub(crate) mod staged_files;

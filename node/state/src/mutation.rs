@@ -226,6 +226,10 @@ holm_raft_core::mutations! {
     KeyRevocationOffByOne,
     /// A backup's header names a different index than its state has.
     BackupOfAnotherIndex,
+    /// A rewind starts from the newest snapshot, even if that is later than the requested index.
+    RewindFromLaterSnapshot,
+    /// A rewind takes every entry of the log for committed.
+    RewindToUncommitted,
     /// A restore is refused unless it names every member of the topology.
     RestoreNeedsAllMembers,
     /// `Node::backup_to` returns the index after that of its file.

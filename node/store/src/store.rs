@@ -1,6 +1,8 @@
 //! The key-value store that the `holm` binary replicates: [`Store`], with its [`Command`]s and
 //! their [`Reply`]s.
 
+#[doc(hidden)]
+pub mod actions;
 mod change_ref;
 #[doc(hidden)]
 pub mod edit;

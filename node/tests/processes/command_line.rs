@@ -163,7 +163,7 @@ const TICKET: &str = "a/4/60rk-4csm-6mv3-ee1s-c5h6-6s35-cst9";
 /// At least one failing invocation of each command, with its exit code. `DIR` is a directory that
 /// contains `sound.toml` and a file named `there`, and `PORT` is in use. Commands that contact a
 /// member find none.
-const FAILURES: [(&str, i32); 77] = [
+const FAILURES: [(&str, i32); 78] = [
     ("backup DIR/new", 1),
     ("backup DIR/there", 1),
     ("bench --clients 0", 2),
@@ -197,6 +197,7 @@ const FAILURES: [(&str, i32); 77] = [
     ("inspect backup DIR/there", 1),
     ("inspect backup DIR/nothing", 1),
     ("inspect bundle DIR", 1),
+    ("inspect log DIR", 1),
     ("inspect wal DIR/nothing", 1),
     ("install DIR/nothing", 1),
     ("join --ticket a/4/60rk --member 127.0.0.1 --insecure --dir DIR/new", 2),

@@ -36,6 +36,7 @@ mod proxies;
 mod recovery;
 mod released;
 mod resources;
+mod rewind;
 mod secrets;
 mod security;
 mod sites;

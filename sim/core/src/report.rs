@@ -391,6 +391,8 @@ const NODE_EVENTS: &[&str] = &[
     "disaster recoveries interrupted",
     "disks that were lost",
     "downgrades",
+    "rewinds compared",
+    "rewinds from a snapshot",
     "features refused amid faults",
     "outdated members refused",
     "starts of older builds",

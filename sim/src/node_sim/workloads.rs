@@ -13,6 +13,7 @@ pub(crate) mod operations;
 mod proposals;
 mod recoveries;
 mod remote;
+mod rewinds;
 mod rpc;
 mod server_calls;
 pub(crate) mod snapshots;
@@ -129,6 +130,7 @@ pub(crate) async fn check_at_end(plan: &Plan, net: &Net, members: &[Member]) {
     };
 
     let seed = plan.settings.seed;
+    rewinds::check_at_end(seed, members);
     tokio::join!(biased; backups::check_at_end(seed), lifetimes::check(seed), services);
     snapshots::check_at_end(seed, members).await;
 }

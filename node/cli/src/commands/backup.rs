@@ -4,12 +4,13 @@ use super::client::{WHOLE_STATE_TIMEOUT, consistency_query};
 use super::input::Input;
 use super::settings::{MemberOverrides, describe_data_dir};
 use super::topology::is_same_cluster;
-use super::{ClientArgs, Consistency, Failure, print, print_error};
+use super::{ClientArgs, Consistency, Failure, print, print_error, retained};
 use crate::client::ClientRequest;
 use crate::interrupt;
 use crate::progress::Spinner;
 use clap::Args;
 use holm_raft_core::Index;
+use holm_runtime::Replay;
 use holm_runtime::config::environment::Environment;
 use holm_runtime::config::{Config, Start, Storage};
 use holm_runtime::health::fault_tolerance::topology_warnings;
@@ -20,6 +21,7 @@ use holm_runtime::storage::open::system_environment;
 use holm_runtime::storage::recover::NodeIds;
 use holm_runtime::storage::restore;
 use holm_runtime::storage::stage::{Staged, stage_from};
+use holm_runtime::store::Store;
 use holm_server::setup::{parent_directory, persist};
 use holm_server::terminal::format_warnings;
 use std::ffi::OsString;
@@ -32,7 +34,8 @@ pub(super) const BACKUP_EXAMPLES: &str = "\
 Examples:
   holm backup harbour.backup --endpoint 10.0.0.1
   holm backup - | gzip > harbour.backup.gz
-  holm backup last.backup --consistency local --endpoint 10.0.0.3    # after a loss of quorum";
+  holm backup last.backup --consistency local --endpoint 10.0.0.3    # after a loss of quorum
+  holm backup before.backup --at 4710 --data-dir /var/lib/holm        # an earlier state";
 pub(super) const RESTORE_EXAMPLES: &str = "\
 Examples:
   holm restore harbour.backup --stage --config node1/holm.toml    # likewise on each machine
@@ -54,6 +57,15 @@ pub(super) struct BackupArgs {
     /// quorum
     #[arg(long, value_enum, default_value = "linearizable")]
     consistency: Consistency,
+    /// Save the state after this log index, from a member's files instead of the running cluster
+    #[arg(long, value_name = "INDEX", conflicts_with = "consistency")]
+    at: Option<u64>,
+    /// The member's data_dir, for --at; the member may be running
+    #[arg(long, value_name = "DIR", requires = "at")]
+    data_dir: Option<PathBuf>,
+    /// Configuration file of the member, for --at
+    #[arg(long, value_name = "FILE", requires = "at")]
+    config: Option<PathBuf>,
     #[command(flatten)]
     client_args: ClientArgs,
 }
@@ -87,15 +99,15 @@ pub(super) struct InspectArgs {
 
 /// Runs `holm backup`: downloads a backup, and starts again if the download is interrupted.
 pub(super) async fn backup(args: &BackupArgs) -> Result<(), Failure> {
-    let request = ClientRequest::get(format!("/v1/backup{}", consistency_query(args.consistency)));
-    let mut attempts = super::client::Download::new(&args.client_args, &request)?;
-    if args.file.as_os_str() == "-" {
-        return stream_to_stdout(attempts).await;
+    if let Some(index) = args.at {
+        return rewind(args, Index(index));
     }
 
-    if args.file.exists() {
-        let message = format!("{} already exists; choose another path", args.file.display());
-        return Err(message.into());
+    let request = ClientRequest::get(format!("/v1/backup{}", consistency_query(args.consistency)));
+    let mut attempts = super::client::Download::new(&args.client_args, &request)?;
+    check_target(&args.file)?;
+    if args.file.as_os_str() == "-" {
+        return stream_to_stdout(attempts).await;
     }
 
     interrupt::defer();
@@ -111,17 +123,46 @@ pub(super) async fn backup(args: &BackupArgs) -> Result<(), Failure> {
     }
 }
 
+/// Runs `holm backup --at`: replays a member's log up to `index`, and saves that state.
+fn rewind(args: &BackupArgs, index: Index) -> Result<(), Failure> {
+    check_target(&args.file)?;
+
+    let progress = Spinner::indefinite("replaying the log");
+    let log = retained::open(args.config.as_deref(), args.data_dir.as_deref())?;
+    let replay = Replay::rewind(log, Store::default(), index)?;
+    drop(progress);
+
+    if args.file.as_os_str() == "-" {
+        let mut stdout = io::stdout();
+        let result = replay.write_backup(&mut stdout).and_then(|()| stdout.flush());
+        return result.map_err(|error| incomplete(&error));
+    }
+
+    interrupt::defer();
+    let mut download = Download::create(&args.file)?;
+    replay.write_backup(&mut download)?;
+    download.finish(&args.file)
+}
+
+/// Refuses to overwrite a file, or to write a backup to a terminal.
+fn check_target(path: &Path) -> Result<(), Failure> {
+    let is_stdout = path.as_os_str() == "-";
+    if is_stdout && io::stdout().is_terminal() {
+        return Err(Failure::usage("a backup is binary; redirect standard output, or name a file"));
+    }
+    if !is_stdout && path.exists() {
+        return Err(format!("{} already exists; choose another path", path.display()).into());
+    }
+    Ok(())
+}
+
+fn incomplete(cause: &dyn std::fmt::Display) -> Failure {
+    format!("the backup is incomplete: {cause}; discard it and try again").into()
+}
+
 /// Verifies a backup while writing it to standard output. A closed pipe is an error.
 async fn stream_to_stdout(mut attempts: super::client::Download<'_>) -> Result<(), Failure> {
     let mut stdout = io::stdout();
-    if stdout.is_terminal() {
-        return Err(Failure::usage("a backup is binary; redirect standard output, or name a file"));
-    }
-
-    let incomplete = |cause: &dyn std::fmt::Display| {
-        Failure::from(format!("the backup is incomplete: {cause}; discard it and try again"))
-    };
-
     let mut verifier = BackupVerifier::new();
     let mut has_output = false;
     loop {
@@ -165,7 +206,7 @@ impl Download {
             .tempfile_in(parent_directory(path));
         let file = file.map_err(|error| write_error(path, &error))?;
 
-        let progress = Spinner::for_transfer(format!("receiving {}", path.display()));
+        let progress = Spinner::for_transfer(format!("saving {}", path.display()));
         Ok(Self { file, check: BackupVerifier::new(), progress, bytes: 0 })
     }
 
@@ -190,6 +231,17 @@ impl Download {
         drop(progress);
         result.map_err(|error| write_error(path, &error))?;
         print(summary(&head).as_bytes())
+    }
+}
+
+impl Write for Download {
+    fn write(&mut self, chunk: &[u8]) -> io::Result<usize> {
+        self.write_chunk(chunk).map_err(io::Error::other)?;
+        Ok(chunk.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
     }
 }
 
@@ -343,7 +395,7 @@ fn check_topology(
 
     let members = backup.topology_members()?;
     let topology = &config.topology;
-    let is_own = backup.cluster() == config.cluster && is_same_cluster(&members, topology);
+    let is_own = backup.is_of(&config.cluster) && is_same_cluster(&members, topology);
     let unlisted: Vec<u64> = backup.members().filter(|id| topology.member(*id).is_none()).collect();
 
     // Other differences lose no member, and the file may be newer than the backup.

@@ -51,7 +51,7 @@ pub(super) async fn counter(
             // This random key is a placeholder, which is replaced by `write_key` on sending.
             ClientRequest::add(name, *by, Some(random_key()))
         }
-        CounterAction::Get { name, consistency } => ClientRequest::get(format!(
+        CounterAction::Get { name, consistency, .. } => ClientRequest::get(format!(
             "/v1/counters/{}{}",
             percent_encode(name),
             consistency_query(*consistency)
@@ -383,6 +383,17 @@ impl ClientArgs {
         let mut retry = self.retry(&request, Mode::Request)?;
         let result = retry.send().await;
         self.conclude(&retry, result, request.key.as_ref().and(self.write_key.get()))
+    }
+
+    /// Like [`send`](Self::send), for a write that is idempotent without a key.
+    pub(super) async fn send_idempotent(
+        &self,
+        request: ClientRequest,
+    ) -> Result<ClientResponse, Failure> {
+        let request = ClientRequest { key: None, ..request };
+        let mut retry = self.retry(&request, Mode::Request)?.allowing_repeats();
+        let result = retry.send().await;
+        self.conclude(&retry, result, None)
     }
 
     /// Like [`send`](Self::send), but with the request's own idempotency key and this timeout.

@@ -266,7 +266,7 @@ fn row(courier: &Summary) -> Vec<String> {
 }
 
 /// Formats a count with a singular or plural noun: `1 key`, `2 keys`.
-fn pluralize(number: u64, noun: &str) -> String {
+pub(super) fn pluralize(number: u64, noun: &str) -> String {
     format!("{number} {noun}{}", if number == 1 { "" } else { "s" })
 }
 

@@ -1,5 +1,6 @@
 //! `holm kv`: reads, writes, lists, watches, exports and imports keys.
 
+pub(super) mod backup;
 mod export;
 pub(super) mod export_file;
 mod import;
@@ -12,11 +13,13 @@ use super::input::read_limited;
 use super::{ClientArgs, Consistency, Failure, Output, print, print_error, print_raw};
 use crate::client::{ClientRequest, ClientResponse, percent_encode};
 use axum::http::{Method, StatusCode};
+use backup::Field;
 use bytes::Bytes;
 use clap::Subcommand;
 use holm_server::encoding::to_utf8;
 use holm_server::http::VALUE_BYTES_MAX;
 use holm_server::units::{TTL_MAX, parse_duration};
+use import::Existing;
 use listing::{Fields, list, print_ttl};
 use std::ffi::OsStr;
 use std::path::{Path, PathBuf};
@@ -36,6 +39,7 @@ Examples:
   holm kv apply changes.json
   holm kv export config/ > config.jsonl
   holm kv import config.jsonl
+  holm kv export config/ --backup before.backup | holm kv import --keep-existing
   holm kv get config/dns --of harbour";
 
 const DELETE_USAGE: &str = "holm kv delete [OPTIONS] <KEY>
@@ -82,6 +86,9 @@ pub(super) enum KvAction {
         /// Print the remaining TTL instead of the value, such as 29500ms, or none
         #[arg(long, conflicts_with = "revision")]
         ttl: bool,
+        /// Read this backup file instead of the cluster
+        #[arg(long, value_name = "FILE", conflicts_with = "consistency")]
+        backup: Option<PathBuf>,
         /// Read consistency; local reads the contacted member's state, which may be stale
         #[arg(long, value_enum, default_value = "linearizable")]
         consistency: Consistency,
@@ -140,6 +147,9 @@ pub(super) enum KvAction {
         /// Export only keys that start with this prefix
         #[arg(default_value = "", hide_default_value = true)]
         prefix: String,
+        /// Read this backup file instead of the cluster
+        #[arg(long, value_name = "FILE", conflicts_with = "consistency")]
+        backup: Option<PathBuf>,
         /// Read consistency; local reads the contacted member's state, which may be stale
         #[arg(long, value_enum, default_value = "linearizable")]
         consistency: Consistency,
@@ -149,6 +159,9 @@ pub(super) enum KvAction {
         /// Output of `holm kv export` or `holm kv list -o json`, or - for standard input
         #[arg(default_value = "-")]
         file: PathBuf,
+        /// Write only the keys that do not exist, and delete none
+        #[arg(long)]
+        keep_existing: bool,
     },
 }
 
@@ -195,6 +208,20 @@ pub(super) async fn run(
             print_warning(&response);
             print_revision(&response)
         }
+        KvAction::Get { backup: Some(_), .. } | KvAction::Export { backup: Some(_), .. }
+            if courier.is_some() =>
+        {
+            Err(Failure::usage("--backup reads only the cluster's own keys; omit --of"))
+        }
+        KvAction::Get { key, backup: Some(file), revision, ttl, .. } => {
+            let field = match (revision, ttl) {
+                (true, _) => Field::Revision,
+                (_, true) => Field::Ttl,
+                _ => Field::Value,
+            };
+            backup::get(file, key, field)
+        }
+        KvAction::Export { prefix, backup: Some(file), .. } => backup::export(file, prefix),
         KvAction::Get { key, ttl: true, consistency, .. } => {
             print_ttl(client_args, courier, key, *consistency).await
         }
@@ -208,13 +235,16 @@ pub(super) async fn run(
             list(client_args, courier, prefix, *output, fields, *consistency).await
         }
         KvAction::Watch { prefix, output } => watch(client_args, courier, prefix, *output).await,
-        KvAction::Export { prefix, consistency } => {
+        KvAction::Export { prefix, consistency, .. } => {
             export::export(client_args, courier, prefix, *consistency).await
         }
         KvAction::Import { .. } if courier.is_some() => Err(Failure::usage(
             "import can't write to a remote cluster; omit --of, or use `holm kv apply --of`",
         )),
-        KvAction::Import { file } => import::import(client_args, file).await,
+        KvAction::Import { file, keep_existing } => {
+            let existing = if *keep_existing { Existing::Keep } else { Existing::Overwrite };
+            import::import(client_args, file, existing).await
+        }
     }
 }
 

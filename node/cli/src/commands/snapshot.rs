@@ -13,8 +13,8 @@ Examples:
   holm snapshot
   holm snapshot --node 2 --endpoint 10.0.0.1
 
-Members also compact by themselves as their logs grow. To save the data to a file, use
-`holm backup`.";
+Members also compact by themselves as their logs grow. This command also discards the history that
+`holm backup --at` needs. To save the data to a file, use `holm backup`.";
 
 #[derive(Args)]
 #[command(mut_arg("timeout", |timeout| timeout.default_value(WHOLE_STATE_TIMEOUT)))]

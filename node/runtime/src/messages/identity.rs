@@ -30,6 +30,11 @@ impl MachineName {
         let has_wildcard = names.contains(&"") && !names.contains(&STORE_NAME);
         self.is_database == other.is_database && (self.name == other.name || has_wildcard)
     }
+
+    /// Returns the name for a backup's header. Without one, every release can read the file.
+    pub(crate) fn in_backups(self) -> Option<Self> {
+        Some(self).filter(|machine| !machine.name.is_empty() && machine.name != STORE_NAME)
+    }
 }
 
 impl fmt::Display for MachineName {

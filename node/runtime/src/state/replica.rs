@@ -50,7 +50,7 @@ pub(crate) struct Replica<S> {
     /// Whether the error about an undecodable reply has already been logged.
     has_logged_reply_error: bool,
     /// The first error about left-over bytes that was only logged.
-    leftover_error: Option<ReplicaError>,
+    pub(crate) leftover_error: Option<ReplicaError>,
     /// The index of the latest upgrade that this process has applied, and the layout before it.
     last_upgrade: Option<(Index, Layout)>,
     /// Lets a test cluster see the state after each command.
@@ -193,6 +193,18 @@ impl<S: StateMachine> Replica<S> {
         index: Index,
         now: LogTime,
     ) -> Result<ProposalResult<S::Reply>, ReplicaError> {
+        self.apply_observed(envelope, index, now, |_, _, _| {})
+    }
+
+    /// Like [`apply`](Self::apply). Calls `observe` after each command that reaches the state
+    /// machine's `apply`, with the encoded command and its reply.
+    pub(crate) fn apply_observed(
+        &mut self,
+        envelope: &Envelope,
+        index: Index,
+        now: LogTime,
+        observe: impl FnMut(&mut Self, &[u8], &S::Reply),
+    ) -> Result<ProposalResult<S::Reply>, ReplicaError> {
         if let Body::Batch(_) = envelope.body {
             self.system.record_batch();
         }
@@ -221,7 +233,7 @@ impl<S: StateMachine> Replica<S> {
             Err(error) => return Ok(Err(error)),
         }
 
-        self.apply_new(envelope, index, now)
+        self.apply_new(envelope, index, now, observe)
     }
 
     /// Applies a committed command that is not a retry, and caches its reply. The inner error goes
@@ -231,6 +243,7 @@ impl<S: StateMachine> Replica<S> {
         envelope: &Envelope,
         index: Index,
         now: LogTime,
+        mut observe: impl FnMut(&mut Self, &[u8], &S::Reply),
     ) -> Result<ProposalResult<S::Reply>, ReplicaError> {
         if !matches!(envelope.body, Body::System(_)) {
             self.system.set_last_write(index);
@@ -266,11 +279,12 @@ impl<S: StateMachine> Replica<S> {
                 self.trace_entry(index, now, command);
                 self.advance(Position::of(index, now))?;
                 let reply = self.apply_command(command, index)?;
+                observe(self, command, &reply);
                 self.keep_reply(&envelope.dedup, now, index, &reply);
                 Ok(Ok(ProposalOutput::Applied(Applied { reply, index })))
             }
             Body::Batch(commands) => {
-                let reply = self.apply_batch(commands, index, now)?;
+                let reply = self.apply_batch(commands, index, now, observe)?;
                 self.keep_reply(&envelope.dedup, now, index, &reply);
                 Ok(Ok(ProposalOutput::Batch(Applied { reply, index })))
             }
@@ -288,12 +302,15 @@ impl<S: StateMachine> Replica<S> {
         commands: &CommandList,
         index: Index,
         now: LogTime,
+        mut observe: impl FnMut(&mut Self, &[u8], &S::Reply),
     ) -> Result<Vec<S::Reply>, ReplicaError> {
         self.advance(Position::of(index, now))?;
 
         let mut replies = Vec::with_capacity(commands.iter().count());
         for command in commands.iter() {
-            replies.push(self.apply_command(command, index)?);
+            let reply = self.apply_command(command, index)?;
+            observe(self, command, &reply);
+            replies.push(reply);
             bug!(BatchAppliedInPart => break);
         }
         Ok(replies)
@@ -306,28 +323,37 @@ impl<S: StateMachine> Replica<S> {
 
     /// Decodes and applies a command of the application.
     fn apply_command(&mut self, encoded: &[u8], index: Index) -> Result<S::Reply, ReplicaError> {
-        let undecodable = |problem: &dyn std::fmt::Display| {
-            let reason = format!("{problem}, as {}", type_name::<S::Command>());
-            ReplicaError::Command { index, reason }
-        };
-
         // The built-in store decodes its commands itself.
         if let Some(apply_encoded) = S::HOLM_HOOKS.apply_encoded {
-            return apply_encoded(&mut self.state, encoded).map_err(|error| undecodable(&error));
+            let reply = apply_encoded(&mut self.state, encoded);
+            return reply.map_err(|error| Self::undecodable(index, &error));
         }
 
-        let command = self.layout_at(index).decode(|| codec::decode(encoded)).or_else(|_| {
-            let (command, rest) =
-                postcard::take_from_bytes(encoded).map_err(|error| undecodable(&error))?;
-            let error = undecodable(&format!("{} bytes are left over", rest.len()));
-            self.on_leftover(error, self.system.version()).map(|()| command)
-        });
-        let command = command.or_else(|error| S::replace_undecodable(encoded).ok_or(error))?;
-
+        let command = self.decode_command(encoded, index)?;
         match self.transaction()? {
             Some(database) => database.0.apply(command).map_err(ReplicaError::database("apply")),
             None => Ok(self.state.apply(command)),
         }
+    }
+
+    /// Decodes a command of the application, in the layout of its entry.
+    pub(crate) fn decode_command(
+        &mut self,
+        encoded: &[u8],
+        index: Index,
+    ) -> Result<S::Command, ReplicaError> {
+        let command = self.layout_at(index).decode(|| codec::decode(encoded)).or_else(|_| {
+            let (command, rest) = postcard::take_from_bytes(encoded)
+                .map_err(|error| Self::undecodable(index, &error))?;
+            let error = Self::undecodable(index, &format!("{} bytes are left over", rest.len()));
+            self.on_leftover(error, self.system.version()).map(|()| command)
+        });
+        command.or_else(|error| S::replace_undecodable(encoded).ok_or(error))
+    }
+
+    fn undecodable(index: Index, problem: &dyn std::fmt::Display) -> ReplicaError {
+        let reason = format!("{problem}, as {}", type_name::<S::Command>());
+        ReplicaError::Command { index, reason }
     }
 
     /// Handles bytes that were left over after decoding, which usually means that another build

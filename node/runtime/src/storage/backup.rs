@@ -28,6 +28,7 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use holm_raft_core::{
     Configuration, EntryId, Incarnation, Index, LogTime, MemberId, NodeId, SnapshotMeta, Term,
 };
+use holm_state::digest::digest;
 use orion::hazardous::hash::blake2::blake2b::Blake2b;
 use std::fmt;
 use std::io::{self, Write};
@@ -269,6 +270,11 @@ impl Backup {
     }
 }
 
+/// Returns the name that stands for the cluster whose real name has this `hash`.
+pub(super) fn hashed_name(hash: [u8; 16]) -> String {
+    format!("#{:032x}", u128::from_be_bytes(hash))
+}
+
 /// The maximum length of the header, in bytes. The largest possible configuration fits.
 const HEADER_BYTES_MAX: usize = 4 << 20;
 
@@ -303,10 +309,18 @@ impl fmt::Debug for BackupVerifier {
 }
 
 impl BackupHeader {
-    /// The cluster's name.
+    /// The cluster's name. A data directory has only a hash of it, so the backup of a
+    /// [`Replay`](crate::Replay) has `#` and that hash, which a restore accepts for the name.
     #[must_use]
     pub fn cluster(&self) -> &str {
         &self.cluster
+    }
+
+    /// Whether the backup belongs to the cluster with this name.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_of(&self, cluster: &str) -> bool {
+        self.cluster == cluster || self.cluster == hashed_name(digest(cluster.as_bytes()))
     }
 
     /// The index of the last entry that the state includes.
@@ -336,6 +350,10 @@ impl BackupHeader {
     #[must_use]
     pub const fn bytes(&self) -> u64 {
         self.bytes
+    }
+
+    pub(super) const fn source(&self) -> MemberId {
+        self.source
     }
 
     pub(crate) const fn meta(&self) -> &SnapshotMeta {

@@ -138,7 +138,7 @@ pub(super) fn check_source<'a>(
     backup: &'a BackupHeader,
     source_cluster: &str,
 ) -> Result<&'a SnapshotMeta, RestoreError> {
-    if backup.cluster() != source_cluster {
+    if !backup.is_of(source_cluster) {
         let found = backup.cluster().to_owned();
         let expected = source_cluster.to_owned();
         return Err(RestoreError::Cluster { found, expected });

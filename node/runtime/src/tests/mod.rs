@@ -34,6 +34,7 @@ mod poison_entry;
 mod quorum;
 mod relays;
 mod repair;
+mod replay;
 mod sessions;
 mod shop;
 mod stopping;

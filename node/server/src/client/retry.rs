@@ -62,6 +62,12 @@ impl<'a> Retry<'a> {
         self
     }
 
+    /// See [`Failover::allow_repeats`].
+    pub const fn allowing_repeats(mut self) -> Self {
+        self.failover.allow_repeats();
+        self
+    }
+
     /// See [`Failover::retry_for`].
     pub fn retrying_for(mut self, window: Duration) -> Self {
         self.failover.retry_for(window);

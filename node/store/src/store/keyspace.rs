@@ -188,6 +188,22 @@ impl Keyspace {
         }
     }
 
+    /// Returns the keys that [`expire`](Self::expire) would remove.
+    pub(super) fn expired_by(&self, now: Duration) -> Vec<String> {
+        let mut keys = Vec::new();
+        if self.due().is_none_or(|due| due > now) {
+            return keys;
+        }
+
+        let mut rest = self.clone();
+        while rest.due().is_some_and(|due| due <= now) {
+            let key = key_str(rest.rows.next_expiring_key().expect("a key has expired")).to_owned();
+            rest.remove_row(&key);
+            keys.push(key);
+        }
+        keys
+    }
+
     /// Makes future revisions continue above `floor`. Readers at an earlier revision must start
     /// over.
     pub(super) fn raise_revision(&mut self, floor: u64) {

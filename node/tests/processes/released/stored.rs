@@ -128,6 +128,31 @@ fn released_cluster_opens_with_all_data() {
     check_still_supported("metrics.txt", &names);
 }
 
+fn rewind_to_end(cluster: &TestCluster) {
+    let listing = cluster.holm(1, "inspect log node1/data -o json").ok();
+    let header: serde_json::Value = serde_json::from_str(listing.lines().next().unwrap()).unwrap();
+    cluster.holm(1, &format!("backup rewound --data-dir node1/data --at {}", header["last"])).ok();
+}
+
+#[test]
+fn released_directory_rewinds_with_all_data() {
+    for release in &RELEASES {
+        let mut cluster = load_release(release);
+        rewind_to_end(&cluster);
+
+        // 0.1.0 has no commit hint, so only its snapshot is known to be committed.
+        if !release.is_extended() {
+            assert_eq!(cluster.holm(1, "kv get key/0 --backup rewound").ok(), "value 75 ü");
+            continue;
+        }
+
+        (1..=3).for_each(|id| cluster.wipe(id));
+        cluster.holm(1, &format!("restore rewound {ALL_CONFIGS}")).ok();
+        start_and_check(&mut cluster, release);
+        shut_down(&mut cluster);
+    }
+}
+
 #[test]
 fn released_backup_restores_all_data() {
     for release in &RELEASES {

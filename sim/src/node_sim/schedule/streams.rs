@@ -56,6 +56,7 @@ mod during_run {
     pub(crate) const OPERATOR_MISTAKES: u64 = 81;
     pub(crate) const FAILING_CALLS: u64 = 92;
     pub(crate) const CLOSING_COMPARISON: u64 = 93;
+    pub(crate) const REWINDS: u64 = 94;
     pub(crate) const SLOW_DISKS: u64 = 97;
     pub(crate) const INJECTOR_BASE: u64 = 100;
     pub(crate) const COURIER_OPERATOR: u64 = 200;

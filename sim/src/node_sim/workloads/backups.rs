@@ -12,7 +12,7 @@
 
 use super::clients::{NodeClient, Observations};
 use super::recoveries::{self, Survivor};
-use super::{store, tokens};
+use super::{rewinds, store, tokens};
 use crate::common::excuse::Excuse;
 use crate::common::random::Random;
 use crate::node_sim::checkers::system_model::SystemModel;
@@ -73,6 +73,7 @@ impl NodeClient {
     pub(crate) async fn back_up(&self, member_id: u64) {
         let member = self.member(member_id);
         if let Some(survivor) = Survivor::copy(member) {
+            rewinds::record(&survivor);
             Copies::with(|copies| copies.survivors.push(survivor));
         }
 

@@ -36,10 +36,10 @@ const OPERATIONS_BEFORE_CUT_MAX: u64 = 60;
 /// A copy of a member's storage.
 pub(super) struct Survivor {
     /// Returns the member's settings.
-    config: Box<dyn Fn() -> Config>,
-    files: Vec<(String, Bytes)>,
-    database: Files,
-    is_corrupt: bool,
+    pub(super) config: Box<dyn Fn() -> Config>,
+    pub(super) files: Vec<(String, Bytes)>,
+    pub(super) database: Files,
+    pub(super) is_corrupt: bool,
     /// Whether the file `committed` is current. After a restore or a power cut, it may be too old.
     has_synced: bool,
 }

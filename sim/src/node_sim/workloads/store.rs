@@ -16,7 +16,7 @@ mod pages;
 mod reads;
 mod write;
 
-pub(super) use reads::check_restored;
+pub(super) use reads::{check_copy, check_restored};
 
 use super::claims::check_validity;
 use super::clients::{NodeClient, check_error, tolerate};

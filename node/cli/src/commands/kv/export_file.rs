@@ -59,7 +59,7 @@ pub(super) fn trailer_line(records: usize, revision: u64) -> String {
 
 /// Formats one line. Non-ASCII characters are escaped, because Windows PowerShell would decode them
 /// with the console's code page when it redirects the output.
-pub(super) fn to_line(value: &impl Serialize) -> String {
+pub(in crate::commands) fn to_line(value: &impl Serialize) -> String {
     let json = serde_json::to_string(value).expect("strings and numbers are serializable");
     if json.is_ascii() {
         return json + "\n";

@@ -7,6 +7,7 @@ use crate::commands::client::{consistency_query, fetch_json};
 use crate::commands::courier::explain_empty_listing;
 use crate::commands::{ClientArgs, Consistency, Failure, Output, print, table_cell};
 use base64ct::{Base64, Encoding};
+use holm_runtime::store::page::PageEntry;
 use holm_server::terminal::{align_columns, escape};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -144,7 +145,10 @@ pub(super) async fn print_ttl(
     let page = fetch(client_args, courier, &path, consistency).await?;
 
     let missing = || format!("no such key: there is no key `{key}`; it may have expired");
-    let ttl_ms = page.keys.first().ok_or_else(missing)?.ttl_ms;
+    print_remaining_ttl(page.keys.first().ok_or_else(missing)?.ttl_ms)
+}
+
+pub(super) fn print_remaining_ttl(ttl_ms: Option<u64>) -> Result<(), Failure> {
     print(ttl_ms.map_or_else(|| "none\n".to_owned(), |ttl_ms| format!("{ttl_ms}ms\n")).as_bytes())
 }
 
@@ -199,6 +203,17 @@ pub(super) struct Change {
     ttl_ms: Option<u64>,
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     removed: bool,
+}
+
+impl Change {
+    /// Converts a key of a local store.
+    pub(super) fn of_entry(
+        PageEntry { key, revision, value }: PageEntry,
+        ttl_ms: Option<u64>,
+    ) -> Self {
+        let value = value.map(|value| Base64::encode_string(&value));
+        Self { key, revision, removed: value.is_none(), value, ttl_ms }
+    }
 }
 
 /// A client-side copy of the keys received so far, and the cursor for the next request.

@@ -18,7 +18,6 @@ use crate::storage::backup::{Backup, BackupWriter, NAMED_VERSION};
 use bytes::Bytes;
 use holm_raft_core::limit::Limit;
 use holm_raft_core::{Index, bug};
-use holm_state::machine::STORE_NAME;
 use std::io::{self, ErrorKind, Write};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -172,13 +171,8 @@ impl Handle {
     /// Returns the state machine that backups name. Those of the built-in store and of an unnamed
     /// state machine name none, so that every release can read them.
     fn machine_in_backups(&self) -> Option<MachineName> {
-        let name = self.machine.name;
-        if name.is_empty() || name == STORE_NAME {
-            return None;
-        }
-
         let is_database = self.system.has_database.load(Ordering::Relaxed);
-        Some(MachineName { name: name.into(), is_database })
+        MachineName { name: self.machine.name.into(), is_database }.in_backups()
     }
 
     /// Returns a frozen copy of the state, and a reservation that excludes other backups.

@@ -232,6 +232,11 @@ impl<E> Failover<E> {
         self.next = index;
     }
 
+    /// Declares that the request is idempotent, although it has no idempotency key.
+    pub const fn allow_repeats(&mut self) {
+        self.profile.is_repeatable = true;
+    }
+
     /// Tries an endpoint again only if it fails within the first `window` of the timeout, so that a
     /// timeout that allows for long work does not delay an error. Each endpoint still gets a turn.
     pub const fn retry_for(&mut self, window: Duration) {

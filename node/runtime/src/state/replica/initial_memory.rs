@@ -14,7 +14,7 @@ use std::sync::Arc;
 
 impl<S: StateMachine> Replica<S> {
     /// Summarizes the state before the first entry.
-    pub(super) fn hash_initial(&self) -> Contents {
+    pub(crate) fn hash_initial(&self) -> Contents {
         // The server's hash must not depend on its release.
         if self.is_empty_store() {
             return Contents::in_memory(0, 0);

@@ -240,10 +240,8 @@ pub(super) async fn check_final_state(node: &Node<Store>) {
     }
 }
 
-/// Checks the store of a cluster that was restored from a backup at `index`. The keys whose TTL had
-/// ended by then may be missing.
-pub(crate) fn check_restored(store: &Store, index: u64) -> Result<(), String> {
-    count_event("stores restored from a backup");
+/// Compares the keys and counters of a copy of the store with the model at the entry `index`.
+pub(crate) fn check_copy(store: &Store, index: u64) -> Result<(), String> {
     with_model(|model| {
         let rows =
             model.keys_at(Point::Index(index)).map(|(key, version)| Row::of_model(key, version));
@@ -252,8 +250,17 @@ pub(crate) fn check_restored(store: &Store, index: u64) -> Result<(), String> {
             |row: &Row| row.expiry_ms.is_some_and(is_due) && store.get(&row.key).is_none();
         let expected = rows.filter(|row| row.value.is_some() && !has_expired(row));
         compare("the list of keys", live_rows(store), expected)?;
-        compare_counters(store, model, index, "")?;
+        compare_counters(store, model, index, "")
+    })
+}
 
+/// Checks the store of a cluster that was restored from a backup at `index`. The keys whose TTL had
+/// ended by then may be missing.
+pub(crate) fn check_restored(store: &Store, index: u64) -> Result<(), String> {
+    count_event("stores restored from a backup");
+    check_copy(store, index)?;
+
+    with_model(|model| {
         // A reader from before the restore may have seen changes that the backup lacks.
         let old_revision = model.revision_at(u64::MAX);
         let cursor = Cursor::Seen { revision: old_revision, key: None };

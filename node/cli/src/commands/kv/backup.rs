@@ -1,0 +1,102 @@
+//! `holm kv get`, `holm kv export` and `holm counter get` with `--backup`, which need no cluster.
+
+use super::export_file::{header_line, to_line, trailer_line};
+use super::listing::{Change, print_remaining_ttl};
+use crate::commands::input::Input;
+use crate::commands::{Failure, StdoutWriter, print, print_error, print_raw};
+use crate::progress::Spinner;
+use holm_runtime::store::Store;
+use holm_runtime::store::page::KeyFilter;
+use holm_runtime::{Backup, BackupVerifier, Replay};
+use std::io::{IsTerminal, Read};
+use std::path::Path;
+use std::time::Duration;
+
+/// The amount of a file that shows whether it is a backup at all.
+const HEAD_BYTES: u64 = 16;
+
+/// What `holm kv get` prints.
+#[derive(Clone, Copy)]
+pub(super) enum Field {
+    Value,
+    Revision,
+    Ttl,
+}
+
+pub(super) fn get(file: &Path, key: &str, field: Field) -> Result<(), Failure> {
+    let backup = load(file)?;
+    let row = backup.state().get(key);
+    let row = row.ok_or_else(|| format!("no such key: the backup has no key `{key}`"))?;
+
+    match field {
+        Field::Value => print_raw(&row.value),
+        Field::Revision => print(format!("{}\n", row.revision).as_bytes()),
+        Field::Ttl => print_remaining_ttl(remaining_ttl_ms(&backup, key)),
+    }
+}
+
+pub(in crate::commands) fn get_counter(file: &Path, name: &str) -> Result<(), Failure> {
+    print(format!("{}\n", load(file)?.state().counter(name)).as_bytes())
+}
+
+/// Prints the keys that start with `prefix`, in the format of an export.
+pub(super) fn export(file: &Path, prefix: &str) -> Result<(), Failure> {
+    let backup = load(file)?;
+    let store = backup.state();
+    print(header_line().as_bytes())?;
+
+    let filter = KeyFilter::Prefix(prefix.to_owned());
+    let mut cursor = None;
+    let mut records = 0;
+    while StdoutWriter::has_reader() {
+        let page = store.page(&filter, cursor.as_ref()).expect("the cursor is of this store");
+        records += page.keys.len();
+
+        let mut lines = String::new();
+        for entry in page.keys {
+            let ttl_ms = remaining_ttl_ms(&backup, &entry.key);
+            lines += &to_line(&Change::of_entry(entry, ttl_ms));
+        }
+        print(lines.as_bytes())?;
+
+        if !page.more {
+            break;
+        }
+        cursor = Some(page.next);
+    }
+
+    if records == 0 && !prefix.is_empty() {
+        print_error(&format!("no key starts with `{prefix}`"));
+    }
+    print(trailer_line(records, store.revision()).as_bytes())
+}
+
+/// Returns the TTL that a key had left at the backup's index. An import refuses a TTL of 0.
+fn remaining_ttl_ms(backup: &Replay<Store>, key: &str) -> Option<u64> {
+    let now = Duration::from_millis(backup.time().0);
+    let remaining = backup.state().expires_at(key)?.saturating_sub(now);
+    Some(u64::try_from(remaining.as_millis()).unwrap_or(u64::MAX).max(1))
+}
+
+/// Reads and verifies a backup of the store, from standard input if `path` is `-`.
+fn load(path: &Path) -> Result<Replay<Store>, String> {
+    let hint = "specify a file created by `holm backup`";
+    let Input { name, mut file } =
+        Input::open(path).map_err(|problem| format!("{problem}; {hint}"))?;
+    if file.is_terminal() {
+        return Err("a backup is binary; redirect standard input, or name a file".into());
+    }
+
+    let _progress = Spinner::indefinite(format!("reading {name}"));
+    let unreadable = |error| format!("{name} cannot be read: {error}; {hint}");
+    let invalid = |error: &dyn std::fmt::Display| format!("{name}: {error}");
+
+    // Any other file is refused before it fills the memory.
+    let mut bytes = Vec::new();
+    Read::take(&mut file, HEAD_BYTES).read_to_end(&mut bytes).map_err(unreadable)?;
+    BackupVerifier::new().update(&bytes).map_err(|error| invalid(&error))?;
+    file.read_to_end(&mut bytes).map_err(unreadable)?;
+
+    let backup = Backup::read(bytes.into()).map_err(|error| invalid(&error))?;
+    Replay::of_backup(&backup, Store::default()).map_err(|error| invalid(&error))
+}

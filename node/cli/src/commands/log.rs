@@ -1,0 +1,212 @@
+//! `holm inspect log`: lists what each committed entry of a data directory did. The effect of a
+//! command depends on the state, so the listing replays the log.
+
+mod line;
+
+use super::{Failure, Output, StdoutWriter, print, print_error, retained};
+use crate::progress::Spinner;
+use clap::Args;
+use holm_raft_core::{Entry, Index};
+use holm_runtime::storage::replay::{EntrySummary, RetainedLog};
+use holm_runtime::store::Store;
+use holm_runtime::store::actions::{Action, COURIER};
+use holm_runtime::{Replay, ReplayError, StateMachine};
+use line::Line;
+use std::path::PathBuf;
+use std::time::Duration;
+
+pub(super) const EXAMPLES: &str = "\
+Examples:
+  holm inspect log /var/lib/holm --prefix config/
+  holm inspect log --config node1/holm.toml --key config/dns --values
+  holm inspect log /var/lib/holm --from 4700 --to 4711 -o json";
+
+/// The amount of the log after which the output is printed, and the progress is updated.
+const FLUSH_BYTES: u64 = 64 << 10;
+
+#[derive(Args)]
+pub(super) struct LogArgs {
+    /// The member's data_dir; the member may be running
+    #[arg(value_name = "DIR")]
+    data_dir: Option<PathBuf>,
+    /// Configuration file of the member, instead of DIR
+    #[arg(long, value_name = "FILE")]
+    config: Option<PathBuf>,
+    /// List only what concerns this key or counter
+    #[arg(long, conflicts_with = "prefix")]
+    key: Option<String>,
+    /// List only what concerns the keys and counters that start with this prefix
+    #[arg(long)]
+    prefix: Option<String>,
+    /// Begin at this index
+    #[arg(long, value_name = "INDEX")]
+    from: Option<u64>,
+    /// End at this index
+    #[arg(long, value_name = "INDEX")]
+    to: Option<u64>,
+    /// Print the values that were written
+    #[arg(long)]
+    values: bool,
+    /// Output format; json prints one object per line, with values in base64
+    #[arg(short, long, value_enum, default_value = "table")]
+    output: Output,
+}
+
+impl LogArgs {
+    /// Whether `action` may concern a key or counter that the filter selects.
+    fn selects(&self, action: &Action) -> bool {
+        let is_covered = |name: &String| {
+            action.key.as_ref() == Some(name)
+                || action.prefix.as_ref().is_some_and(|prefix| name.starts_with(prefix))
+        };
+        let subject = action.key.as_ref().or(action.prefix.as_ref());
+        let is_within = |prefix: &String| subject.is_some_and(|name| name.starts_with(prefix));
+
+        self.key.as_ref().is_none_or(is_covered)
+            && self.prefix.as_ref().is_none_or(|prefix| is_covered(prefix) || is_within(prefix))
+    }
+
+    const fn has_filter(&self) -> bool {
+        self.key.is_some() || self.prefix.is_some()
+    }
+}
+
+pub(super) fn run(args: &LogArgs) -> Result<(), Failure> {
+    if args.from.zip(args.to).is_some_and(|(from, to)| from > to) {
+        return Err(Failure::usage("--from is after --to; exchange them"));
+    }
+
+    let opening = Spinner::indefinite("verifying the log");
+    let mut log = retained::open(args.config.as_deref(), args.data_dir.as_deref())?;
+    let (first, last) = log.range().into_inner();
+    let now_ms = log.time_at(last)?.0;
+    let span_ms = now_ms.saturating_sub(log.time_at(first)?.0);
+
+    let previous = Index(args.from.unwrap_or(0).saturating_sub(1)).clamp(log.start(), last);
+    let end = last.min(Index(args.to.unwrap_or(u64::MAX)));
+    let mut store = open_store(&mut log, previous, args)?;
+    let start = store.as_ref().map_or(previous, Replay::index);
+    drop(opening);
+
+    let mut text = line::header(args.output, log.member().node.0, first, last, span_ms);
+    let mut unflushed_bytes = 0;
+    let mut has_lines = false;
+    let progress = Spinner::for_entries("replaying", end.0.saturating_sub(start.0));
+    for entry in log.entries(start, end) {
+        let entry = entry?;
+        let index = entry.id.index;
+        let summary = EntrySummary::of(&entry);
+        let actions = apply(&mut store, &entry, &summary, &log, args)?;
+
+        let age_ms = now_ms.saturating_sub(entry.time.0);
+        for action in actions.iter().filter(|action| index > previous && args.selects(action)) {
+            let mut line = Line::new(index, age_ms, &summary, action);
+            line.set_value(action.value.as_deref().filter(|_| args.values));
+            line.append_to(&mut text, args.output, last);
+            has_lines = true;
+        }
+
+        unflushed_bytes += entry.weight();
+        if unflushed_bytes >= FLUSH_BYTES {
+            unflushed_bytes = 0;
+            progress.set(index.0 - start.0);
+            progress.suspend(|| print(std::mem::take(&mut text).as_bytes()))?;
+            if !StdoutWriter::has_reader() {
+                return Ok(());
+            }
+        }
+    }
+
+    drop(progress);
+    print(text.as_bytes())?;
+    if !has_lines {
+        print_error("no retained entry matches");
+    }
+    Ok(())
+}
+
+/// Loads the store at or before the index `previous`. Returns `None` for another state machine.
+fn open_store(
+    log: &mut RetainedLog,
+    previous: Index,
+    args: &LogArgs,
+) -> Result<Option<Replay<Store>>, Failure> {
+    if log.is_store() != Some(false) {
+        match Replay::start(log, Store::default(), previous) {
+            Err(error) if is_other_program(&error, log) => {}
+            result => return Ok(Some(result?)),
+        }
+    }
+
+    check_unfiltered(args)?;
+    Ok(None)
+}
+
+/// Whether `error` reveals another state machine, in a directory that does not name its own.
+fn is_other_program(error: &ReplayError, log: &RetainedLog) -> bool {
+    matches!(error, ReplayError::State(_)) && log.is_store().is_none()
+}
+
+fn check_unfiltered(args: &LogArgs) -> Result<(), Failure> {
+    if args.has_filter() {
+        return Err(
+            "the log belongs to an application's own state machine, whose commands have no \
+                    keys; omit --key and --prefix"
+                .into(),
+        );
+    }
+    Ok(())
+}
+
+/// Applies an entry to the store, if there is one, and returns what the entry did.
+fn apply(
+    store: &mut Option<Replay<Store>>,
+    entry: &Entry,
+    summary: &EntrySummary,
+    log: &RetainedLog,
+    args: &LogArgs,
+) -> Result<Vec<Action>, Failure> {
+    let mut actions = match store.as_mut().map(|store| apply_to_store(store, entry, summary)) {
+        Some(Err(error)) if is_other_program(&error, log) => {
+            check_unfiltered(args)?;
+            *store = None;
+            Vec::new()
+        }
+        result => result.transpose()?.unwrap_or_default(),
+    };
+
+    if actions.is_empty() {
+        actions.push(Action { kind: summary.kind, ..Action::default() });
+    }
+    Ok(actions)
+}
+
+fn apply_to_store(
+    replay: &mut Replay<Store>,
+    entry: &Entry,
+    summary: &EntrySummary,
+) -> Result<Vec<Action>, ReplayError> {
+    let due = replay.state().due();
+    let mut actions = replay.state().expiries(Duration::from_millis(entry.time.0));
+    let revision = replay.state().revision() + actions.len() as u64;
+    let replies = replay.step(entry)?;
+
+    // Keys expire only at an entry that reaches the store.
+    if replay.state().due() == due {
+        actions.clear();
+    }
+
+    for (position, command) in summary.commands.iter().enumerate() {
+        let reply = replies.as_ref().ok().and_then(|replies| replies.get(position));
+        for mut action in Action::of(command, reply.map_or(&[], Vec::as_slice)) {
+            action.no_effect = replies.as_ref().err().copied().or(action.no_effect);
+            actions.push(action);
+        }
+    }
+
+    // A courier applies the requests of the remote cluster.
+    if actions.last().is_some_and(|action| action.kind == COURIER) {
+        actions.extend(replay.state().changes_since(revision));
+    }
+    Ok(actions)
+}

@@ -1,0 +1,331 @@
+//! Replays a data directory through a state machine in memory, which yields the state at any
+//! retained index. The replay uses the same replica as a member, so it has the member's results.
+
+mod error;
+mod log;
+mod summary;
+
+pub use error::ReplayError;
+pub use log::RetainedLog;
+pub use summary::EntrySummary;
+
+use super::backup::{Backup, BackupWriter};
+use crate::config::environment::Environment;
+use crate::messages::identity::{Contents, MachineName};
+use crate::state::envelope::Envelope;
+use crate::state::replica::frozen::{Encoded, uncompressed_bytes};
+use crate::state::replica::{Replica, ReplicaError};
+use crate::state::reply::{ProposalOutput, ProposalResult, RequestError};
+use crate::state::system::SharedState;
+use holm_raft_core::{
+    Configuration, Entry, EntryId, EntryKind, Index, LogTime, MemberId, SnapshotMeta, bug,
+};
+use holm_state::machine::{STORE_NAME, StateMachine};
+use holm_transport::Epoch;
+use std::fmt;
+use std::io::{self, Write};
+use std::ops::ControlFlow;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// A larger backup is encoded twice, so that it need not fit into memory beside the state.
+const BUFFERED_BYTES_MAX: u64 = 32 << 20;
+
+/// Applies the history in a member's data directory to `state`, and passes each command to `visit`.
+///
+/// `state` is the initial state that the member is opened with. The replay starts from the oldest
+/// retained state, and ends after the entry `last`, or else after the last entry that the member
+/// knows to be committed. If `visit` breaks, it ends with that command's entry, so the rest of a
+/// batch is still applied. Expiries and upgrades of the state version occur as they did on the
+/// member. `visit` gets only what reaches [`StateMachine::apply`], and so no retries.
+///
+/// The function takes no lock and writes nothing, so the member may be running. It blocks.
+///
+/// # Errors
+/// See [`ReplayError`]. A state in a database is refused, because a replay would have to change it.
+pub fn replay<S: StateMachine>(
+    data_dir: impl AsRef<Path>,
+    state: S,
+    last: Option<Index>,
+    mut visit: impl FnMut(ReplayStep<'_, S>) -> ControlFlow<()>,
+) -> Result<Replay<S>, ReplayError> {
+    let mut log = RetainedLog::open(data_dir.as_ref())?;
+    let last = last.unwrap_or(*log.range().end());
+    log.check_index(last)?;
+
+    let start = log.start();
+    let mut replay = Replay::start(&mut log, state, start)?;
+    for entry in log.entries(replay.index(), last) {
+        let entry = entry?;
+        let index = entry.id.index;
+        let time = Duration::from_millis(entry.time.0);
+
+        let mut flow = ControlFlow::Continue(());
+        replay.apply(&entry, |replica, encoded, reply| {
+            // `apply` has consumed the command, which need not be `Clone`.
+            if flow.is_continue()
+                && let Ok(command) = replica.decode_command(encoded, index)
+            {
+                flow = visit(ReplayStep { index, time, command, reply, state: &replica.state });
+            }
+        })?;
+        if flow.is_break() {
+            break;
+        }
+    }
+    Ok(replay)
+}
+
+/// A command that a [`replay`] has just applied.
+#[non_exhaustive]
+pub struct ReplayStep<'a, S: StateMachine> {
+    /// The index of the command's entry, which the commands of a batch share.
+    pub index: Index,
+    /// The log time of that entry.
+    pub time: Duration,
+    /// The command.
+    pub command: S::Command,
+    /// The reply to the command.
+    pub reply: &'a S::Reply,
+    /// The state after the command.
+    pub state: &'a S,
+}
+
+impl<S: StateMachine> fmt::Debug for ReplayStep<'_, S> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("ReplayStep").field("index", &self.index).finish_non_exhaustive()
+    }
+}
+
+/// The replicated state at the index where a [`replay`] has ended.
+pub struct Replay<S> {
+    replica: Replica<S>,
+    /// The last applied entry, and the members at that entry.
+    meta: SnapshotMeta,
+    cluster: String,
+    machine: MachineName,
+    source: MemberId,
+}
+
+impl<S> fmt::Debug for Replay<S> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Replay").field("index", &self.meta.last.index).finish_non_exhaustive()
+    }
+}
+
+impl<S: StateMachine> Replay<S> {
+    /// The index of the last applied entry.
+    #[must_use]
+    pub const fn index(&self) -> Index {
+        self.meta.last.index
+    }
+
+    /// The state after that entry.
+    #[must_use]
+    pub const fn state(&self) -> &S {
+        &self.replica.state
+    }
+
+    /// Returns a backup of this state, which [`restore`](crate::restore) accepts like any other.
+    ///
+    /// # Errors
+    /// [`ReplayError::State`] if the state can't be encoded and decoded again.
+    pub fn backup(&self) -> Result<Backup, ReplayError> {
+        let data = self.encode(u64::MAX)?.into_bytes();
+        let machine = self.machine.clone().in_backups();
+        Ok(Backup::encode(self.cluster.clone(), machine, self.source, self.meta.clone(), &data))
+    }
+
+    /// Like [`backup`](Self::backup), but streams the file.
+    #[doc(hidden)]
+    pub fn write_backup(&self, writer: &mut dyn Write) -> io::Result<()> {
+        let data = self.encode(BUFFERED_BYTES_MAX).map_err(io::Error::other)?;
+        let machine = self.machine.clone().in_backups();
+        let Self { cluster, source, meta, .. } = self;
+
+        let file = BackupWriter::new(cluster, machine.as_ref(), *source, meta, data.len());
+        file.write(writer, |writer| data.write(writer))
+    }
+
+    fn encode(&self, buffered_bytes_max: u64) -> Result<Encoded, ReplayError> {
+        self.replica.freeze().encode(buffered_bytes_max).map_err(ReplayError::of_replica)
+    }
+
+    /// The log time of the last applied entry.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn time(&self) -> LogTime {
+        self.meta.time
+    }
+
+    /// Returns the state at `index`, by the shortest replay.
+    #[doc(hidden)]
+    pub fn rewind(mut log: RetainedLog, state: S, index: Index) -> Result<Self, ReplayError> {
+        log.check_index(index)?;
+
+        let mut replay = Self::start(&mut log, state, index)?;
+        for entry in log.entries(replay.index(), index) {
+            replay.apply(&entry?, |_, _, _| {})?;
+        }
+        Ok(replay)
+    }
+
+    /// Returns the state in a backup.
+    #[doc(hidden)]
+    pub fn of_backup(backup: &Backup, state: S) -> Result<Self, ReplayError> {
+        let header = backup.header();
+        let mut replay = Self::new(state, header.machine(), header.cluster(), header.source())?;
+        replay.restore(header.meta(), backup.data())?;
+        Ok(replay)
+    }
+
+    /// Loads the newest stored state up to `index`. Frees the snapshots of `log`.
+    #[doc(hidden)]
+    pub fn start(log: &mut RetainedLog, state: S, index: Index) -> Result<Self, ReplayError> {
+        let recorded = log.identity.as_ref().map(|identity| &identity.machine);
+        let mut replay = Self::new(state, recorded, &log.cluster, log.member())?;
+
+        let mut snapshots = std::mem::take(&mut log.snapshots);
+        #[allow(unused_mut, reason = "an injected bug modifies it")]
+        let mut count = snapshots.partition_point(|snapshot| snapshot.meta.last.index <= index);
+        bug!(RewindFromLaterSnapshot => count = snapshots.len());
+        snapshots.truncate(count);
+        let snapshot = snapshots.pop();
+        drop(snapshots);
+
+        // A recovery before the first snapshot writes one that has only commands.
+        if snapshot.as_ref().is_none_or(|snapshot| uncompressed_bytes(&snapshot.data) == 0) {
+            replay.adopt_initial_state(log)?;
+        }
+        if let Some(snapshot) = snapshot {
+            replay.restore(&snapshot.meta, &snapshot.data)?;
+        }
+        Ok(replay)
+    }
+
+    /// Wraps `state`, unless it is a database, or not the state machine that the data has recorded.
+    fn new(
+        state: S,
+        recorded: Option<&MachineName>,
+        cluster: &str,
+        source: MemberId,
+    ) -> Result<Self, ReplayError> {
+        // The replicated state depends neither on the clock nor on the epoch.
+        let system = SharedState::new(Environment::in_memory().clock, cluster, Epoch(0));
+        let mut replica = Replica::new(state, Arc::new(system));
+        let machine = replica.machine_name();
+
+        if machine.is_database || recorded.is_some_and(|recorded| recorded.is_database) {
+            let problem = "the state is in a database, of which Holm keeps no earlier version that \
+                           the log could be applied to; restore a backup instead";
+            return Err(ReplayError::Storage(problem.into()));
+        }
+        if let Some(recorded) = recorded.filter(|recorded| !recorded.matches(&machine)) {
+            return Err(ReplayError::Storage(format!(
+                "the data belongs to {recorded}, not to {machine}; call `holm::backup::replay` in \
+                 the program that wrote it"
+            )));
+        }
+
+        let meta = SnapshotMeta {
+            last: EntryId::ZERO,
+            time: LogTime(0),
+            configuration: Configuration::default(),
+            configuration_index: Index(0),
+        };
+        Ok(Self { replica, meta, cluster: cluster.into(), machine, source })
+    }
+
+    /// Uses the member's copy of its initial state, and checks that the log applies to the result.
+    fn adopt_initial_state(&mut self, log: &RetainedLog) -> Result<(), ReplayError> {
+        let mut hash = self.replica.hash_initial().hash;
+        if let Some(stored) = log.initial_state.as_ref().filter(|copy| copy.contents.hash != hash) {
+            self.replica.replace_initial(&stored.snapshot).map_err(|reason| {
+                ReplayError::State(format!(
+                    "the stored initial state can't be decoded ({reason}); run the build that \
+                     wrote it"
+                ))
+            })?;
+            hash = stored.contents.hash;
+        }
+
+        // A member that has yet to learn the cluster's initial state records it as unhashable.
+        let Some(identity) = &log.identity else { return Ok(()) };
+        let is_unknown = identity.initial == Some(Contents::UNHASHABLE) && identity.is_established;
+        if is_unknown || identity.initial.is_none_or(|initial| initial.hash == hash) {
+            return Ok(());
+        }
+        let problem = "the log begins with another initial state than the given one, and the member \
+                       has no copy of it; use another member's data directory";
+        Err(ReplayError::Storage(problem.into()))
+    }
+
+    fn restore(&mut self, meta: &SnapshotMeta, data: &[u8]) -> Result<(), ReplayError> {
+        let result = self.replica.restore(data, meta.last.index, meta.time);
+        result.map_err(ReplayError::of_replica)?;
+        self.meta = meta.clone();
+
+        // Another program's state may begin like a store, but does not end like one.
+        match self.replica.leftover_error.take().filter(|_| self.machine.name == STORE_NAME) {
+            Some(error) => Err(ReplayError::of_replica(error)),
+            None => Ok(()),
+        }
+    }
+
+    /// Applies the next entry. Returns the encoded replies to its commands, or else a fixed name
+    /// for the reason why they were not applied.
+    #[doc(hidden)]
+    pub fn step(
+        &mut self,
+        entry: &Entry,
+    ) -> Result<Result<Vec<Vec<u8>>, &'static str>, ReplayError> {
+        let mut replies = Vec::new();
+        let result = self.apply(entry, |_, _, reply| {
+            replies.push(postcard::to_stdvec(reply).unwrap_or_default());
+        })?;
+
+        Ok(match result {
+            Some(Ok(ProposalOutput::Extension(applied))) if applied.index == entry.id.index => {
+                Ok(vec![applied.reply])
+            }
+            None | Some(Ok(ProposalOutput::System(_) | ProposalOutput::Opened(_))) => Ok(replies),
+            Some(Ok(_)) if !replies.is_empty() => Ok(replies),
+            Some(Ok(_) | Err(RequestError::ReplyLost)) => Err("retry"),
+            Some(Err(RequestError::Fenced)) => Err("fenced"),
+            Some(Err(_)) => Err("refused"),
+        })
+    }
+
+    /// Applies the next entry, and returns its result if it is a command.
+    fn apply(
+        &mut self,
+        entry: &Entry,
+        observe: impl FnMut(&mut Replica<S>, &[u8], &S::Reply),
+    ) -> Result<Option<ProposalResult<S::Reply>>, ReplayError> {
+        let index = entry.id.index;
+        let unknown_format = || {
+            ReplayError::of_replica(ReplicaError::Command {
+                index,
+                reason: "unknown format".into(),
+            })
+        };
+        self.meta.last = entry.id;
+        self.meta.time = entry.time;
+
+        match entry.kind {
+            EntryKind::Noop => Ok(None),
+            EntryKind::Configuration => {
+                let configuration = Configuration::decode(entry.data.clone());
+                self.meta.configuration = configuration.map_err(|_| unknown_format())?;
+                self.meta.configuration_index = index;
+                Ok(None)
+            }
+            EntryKind::Command => {
+                let envelope = Envelope::decode(entry.data.clone()).ok_or_else(unknown_format)?;
+                let result = self.replica.apply_observed(&envelope, index, entry.time, observe);
+                result.map(Some).map_err(ReplayError::of_replica)
+            }
+        }
+    }
+}

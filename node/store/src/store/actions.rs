@@ -1,0 +1,147 @@
+//! Describes the commands in a store's log as [`Action`]s, for `holm inspect log`.
+
+use super::edit::{self, Edit};
+use super::{
+    CHANGE_TAG, Change, Changed, Command, Put, RenewalReply, Reply, Store, Transaction,
+    TransactionReply, remote, upgrade,
+};
+use bytes::Bytes;
+use holm_state::collections::table::TableView;
+use serde::de::DeserializeOwned;
+use std::time::Duration;
+
+/// One part of a command, such as the write of one key.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub struct Action {
+    /// A fixed name, such as `delete_prefix`.
+    pub kind: &'static str,
+    /// The name of the key or counter.
+    pub key: Option<String>,
+    pub prefix: Option<String>,
+    pub value: Option<Bytes>,
+    pub ttl_ms: Option<u64>,
+    /// The amount that is added to a counter.
+    pub by: Option<i64>,
+    /// The number of keys or counters that were deleted by prefix.
+    pub deleted: Option<u64>,
+    /// A fixed name for the reason why the command has changed nothing.
+    pub no_effect: Option<&'static str>,
+}
+
+impl Action {
+    fn on_key(kind: &'static str, key: impl Into<String>) -> Self {
+        Self { kind, key: Some(key.into()), ..Self::default() }
+    }
+
+    fn on_prefix(kind: &'static str, prefix: impl Into<String>, deleted: Option<u64>) -> Self {
+        Self { kind, prefix: Some(prefix.into()), deleted, ..Self::default() }
+    }
+
+    /// Describes an encoded command with its encoded `reply`, which is empty if it has none.
+    /// Returns nothing for a command that can't be decoded.
+    pub fn of(command: &[u8], reply: &[u8]) -> Vec<Self> {
+        let plain = |kind| Some(vec![Self { kind, ..Self::default() }]);
+        let actions = match command {
+            [upgrade::TAG, _] => plain("upgrade_store"),
+            [upgrade::TAG, _, rest @ ..] if rest.first() != Some(&upgrade::TAG) => {
+                return Self::of(rest, reply);
+            }
+            [remote::TAG, ..] => plain(COURIER),
+            [CHANGE_TAG, rest @ ..] => decode::<Change>(rest).map(|change| {
+                Self::of_transaction(change.into(), decode::<Changed>(reply).map(Into::into))
+            }),
+            [edit::TAG, rest @ ..] => decode(rest).map(|edit| Self::of_edit(edit, reply)),
+            _ => decode(command).map(|command| vec![Self::of_command(command, decode(reply))]),
+        };
+        actions.unwrap_or_default()
+    }
+
+    fn of_command(command: Command, reply: Option<Reply>) -> Self {
+        let no_effect = match reply {
+            Some(Reply::Conflict { .. }) => Some("conflict"),
+            Some(Reply::Missing) => Some("missing"),
+            Some(Reply::Overflow { .. }) => Some("overflow"),
+            _ => None,
+        };
+
+        let action = match command {
+            Command::Add { name, by } => Self { by: Some(by), ..Self::on_key("add", name) },
+            Command::Put { key, value, .. } => Self::put(key, Put { value, ttl_ms: None }),
+            Command::Delete { key, .. } => Self::on_key("delete", key),
+        };
+        Self { no_effect, ..action }
+    }
+
+    fn put(key: String, Put { value, ttl_ms }: Put) -> Self {
+        Self { value: Some(value), ttl_ms, ..Self::on_key("put", key) }
+    }
+
+    fn of_edit(edit: Edit<'_>, reply: &[u8]) -> Vec<Self> {
+        let action = match edit {
+            Edit::Transaction(transaction) => {
+                return Self::of_transaction(transaction.into_owned(), decode(reply));
+            }
+            Edit::Renewal(renewal) => {
+                let no_effect = match decode(reply) {
+                    Some(RenewalReply::Conflict { .. }) => Some("conflict"),
+                    Some(RenewalReply::Missing) => Some("missing"),
+                    Some(RenewalReply::Permanent) => Some("permanent"),
+                    _ => None,
+                };
+                let ttl_ms = Some(renewal.ttl_ms);
+                Self { ttl_ms, no_effect, ..Self::on_key("renew", &renewal.key) }
+            }
+            Edit::DeleteCounter(name) => {
+                let no_effect = (decode(reply) == Some(false)).then_some("missing");
+                Self { no_effect, ..Self::on_key("delete_counter", name) }
+            }
+            Edit::DeleteCounters(prefix) => {
+                Self::on_prefix("delete_counter_prefix", prefix, decode(reply))
+            }
+        };
+        vec![action]
+    }
+
+    /// Lists the deletions before the writes, because a key that is written is not deleted.
+    fn of_transaction(transaction: Transaction, reply: Option<TransactionReply>) -> Vec<Self> {
+        let Transaction { change, delete_prefixes, .. } = transaction;
+        let is_conflict =
+            matches!(reply, Some(TransactionReply { changed: Changed::Conflict { .. }, .. }));
+        let no_effect = is_conflict.then_some("conflict");
+
+        // The reply has only one sum for all prefixes.
+        let has_count = delete_prefixes.len() == 1 && !is_conflict;
+        let deleted = reply.filter(|_| has_count).map(|reply| reply.deleted);
+
+        let prefixes = delete_prefixes.into_iter();
+        let prefixes = prefixes.map(|prefix| Self::on_prefix("delete_prefix", prefix, deleted));
+        let deletions = change.delete.into_iter().map(|key| Self::on_key("delete", key));
+        let writes = change.put.into_iter().map(|(key, put)| Self::put(key, put));
+        prefixes.chain(deletions).chain(writes).map(|action| Self { no_effect, ..action }).collect()
+    }
+}
+
+/// The kind of a courier's command, which names no keys itself.
+pub const COURIER: &str = "courier";
+
+impl Store {
+    /// Describes the keys that expire once the store advances to the log time `now`.
+    #[doc(hidden)]
+    pub fn expiries(&self, now: Duration) -> Vec<Action> {
+        self.keys.expired_by(now).into_iter().map(|key| Action::on_key("expire", key)).collect()
+    }
+
+    /// Describes the latest change of each key that has changed after `revision`.
+    #[doc(hidden)]
+    pub fn changes_since(&self, revision: u64) -> Vec<Action> {
+        let describe = |(_, key): (u64, &str)| match self.get(key) {
+            Some(row) => Action::put(key.into(), Put { value: row.value, ttl_ms: None }),
+            None => Action::on_key("delete", key),
+        };
+        self.keys.changes_after(revision + 1, None).map(describe).collect()
+    }
+}
+
+fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Option<T> {
+    postcard::from_bytes(bytes).ok()
+}

@@ -1,0 +1,108 @@
+//! `holm inspect log`, `holm backup --at`, and the way from such a backup back into the cluster.
+
+use crate::support::{Clients, Run, TestCluster, assert_contains, poll};
+use serde_json::Value;
+use std::fs;
+
+/// Returns the listing of member 1 without its header and ages, once it contains `last`.
+fn listing(cluster: &TestCluster, flags: &str, last: &str) -> Vec<(u64, String)> {
+    let line = format!("inspect log --config node1/holm.toml {flags}");
+    let text = poll(|| cluster.holm(1, &line).run().stdout, |text| text.contains(last));
+    assert!(text.starts_with("member 1 retains the states from index 1 to "), "{text}");
+
+    let parse = |line: &str| {
+        let index = line.split_whitespace().next().unwrap().parse().unwrap();
+        (index, line.rsplit_once("s  ").unwrap().1.to_owned())
+    };
+    text.lines().skip(2).map(parse).collect()
+}
+
+#[test]
+fn deleted_prefix_and_overwritten_key_come_back_under_load() {
+    let cluster = TestCluster::start(1, "");
+    let holm = |line: &str| cluster.holm(1, line).ok();
+    let clients = Clients::start(&cluster);
+    for line in ["config/dns old", "config/ntp time --ttl 1h", "config/gw gateway", "motd first"] {
+        holm(&format!("kv put {line}"));
+    }
+    holm("counter add visits 5");
+    holm("kv put motd mistake");
+    holm("kv delete --prefix config/");
+    holm("kv put config/dns new");
+
+    let deletion = "delete prefix config/ (3 keys)";
+    let lines = listing(&cluster, "--key config/gw", deletion);
+    assert_eq!([&lines[0].1, &lines[1].1], ["put config/gw (7 bytes)", deletion]);
+    holm(&format!("backup before --at {} --config node1/holm.toml", lines[1].0 - 1));
+    fs::write(cluster.path("keys"), holm("kv export config/ --backup before")).unwrap();
+    assert_eq!(holm("kv import keys --keep-existing"), "imported 2 keys, and kept 1 that existed");
+    assert_eq!([holm("kv get config/dns"), holm("kv get config/gw")], ["new", "gateway"]);
+    assert_ne!(holm("kv get config/ntp --ttl"), "none");
+
+    let mistake = listing(&cluster, "--key motd --values", "= mistake")[1].0;
+    holm(&format!("backup earlier --at {} --data-dir node1/data", mistake - 1));
+    assert_eq!(holm("kv get motd --backup earlier"), "first");
+    assert_eq!(holm("counter get visits --backup earlier"), "5");
+    clients.stop();
+
+    let future = "backup future --at 99999999 --data-dir node1/data";
+    cluster.holm(1, future).fails(1, "not known to be committed; choose an index from 1 to");
+    cluster.holm(1, "kv export --backup keys").fails(1, "not a Holm backup");
+    assert!(!cluster.path("future").exists());
+}
+
+#[test]
+fn listing_describes_effects_and_keeps_text_as_text() {
+    let cluster = TestCluster::start(1, "");
+    let holm = |line: &str| cluster.holm(1, line).run();
+    holm("kv put k/a secret --ttl 1ms");
+    poll(|| cluster.get(1, "k%2Fa").status, |status| *status == 404);
+    holm("kv put k/a other --expect 7");
+    holm("kv renew k/a --ttl 90s");
+    holm("counter add k/n -5 --key once");
+    holm("counter delete --prefix k/");
+    cluster.put(1, "k/\u{1b}[2J\n9  put", "\n");
+
+    let lines = listing(&cluster, "--prefix k/", "[2J");
+    let expected = [
+        "put k/a (6 bytes, TTL 1ms)",
+        "expire k/a",
+        "put k/a (5 bytes, no effect: conflict)",
+        "renew k/a (TTL 1m 30s, no effect: missing)",
+        "add k/n (-5)",
+        "delete counter prefix k/ (1 counter)",
+        r#"put "k/\u001b[2J\n9  put" (1 byte)"#,
+    ];
+    assert_eq!(lines.iter().map(|(_, action)| action).collect::<Vec<_>>(), expected);
+
+    let index = lines[0].0;
+    let range = format!("inspect log node1/data --from {index} --to {index} -o json");
+    let json = holm(&format!("{range} --values")).stdout;
+    let objects: Vec<Value> =
+        json.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
+    assert_eq!((objects.len(), &objects[1]["value"]), (2, &Value::from("c2VjcmV0")));
+    assert!(!holm(&range).stdout.contains("value"));
+    assert_contains(&holm("inspect log node1").stderr, "has no log");
+}
+
+#[test]
+fn import_that_keeps_keys_uses_last_record_and_deletes_nothing() {
+    let cluster = TestCluster::start(1, "");
+    cluster.put(1, "existing", "kept");
+
+    // The records of `a` and `b` are in different batches.
+    let filler = (0..2_000).map(|number| format!(r#"{{"key":"f{number:04}","text":""}}"#));
+    let early = [r#"{"key":"a","text":"old"}"#, r#"{"key":"b","text":"old"}"#].map(String::from);
+    let late = [
+        r#"{"key":"a","text":"new"}"#,
+        r#"{"key":"b","removed":true}"#,
+        r#"{"key":"existing","removed":true}"#,
+    ];
+    let lines: Vec<_> = early.into_iter().chain(filler).chain(late.map(String::from)).collect();
+    fs::write(cluster.path("keys"), lines.join("\n")).unwrap();
+
+    let summary = cluster.holm(1, "kv import keys --keep-existing").ok();
+    assert_eq!(summary, "imported 2001 keys, and kept 0 that existed");
+    assert_eq!([cluster.get(1, "a").body, cluster.get(1, "existing").body], ["new", "kept"]);
+    assert_eq!(cluster.get(1, "b").status, 404);
+}
