@@ -32,6 +32,8 @@ holm_raft_core::mutations! {
     ReadSometimesLost,
     /// A follower refuses linearizable reads instead of asking its leader.
     FollowerRefusesReads,
+    /// A leader serves linearizable reads only for its followers.
+    LeaderRefusesReads,
     /// A promotion makes a learner a joining member, even if its disk has failed.
     PromotionNotChecked,
     /// A member with an outdated build is refused, but not reported.

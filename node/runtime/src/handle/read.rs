@@ -261,6 +261,11 @@ impl Handle {
             self.pause_before_retry(&deadline).await;
             return Err(deadline.unavailable());
         });
+        bug!(LeaderRefusesReads => if !is_local && self.status.borrow().leader == Some(self.id()) {
+            self.pause_before_retry(&deadline).await;
+            return Err(deadline.unavailable());
+        });
+
         let mut number = 0;
         loop {
             // Each attempt has a short deadline, so that a lost ReadIndex request is repeated well
