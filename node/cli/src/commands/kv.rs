@@ -176,15 +176,8 @@ pub(super) async fn run(
     let send =
         |request| async move { send_request(client_args, &with_courier(courier, request)).await };
 
+    check_arguments(courier, action)?;
     match action {
-        KvAction::Put { key, .. }
-        | KvAction::Renew { key, .. }
-        | KvAction::Get { key, .. }
-        | KvAction::Delete { key: Some(key), prefix: false, .. }
-            if key.is_empty() =>
-        {
-            Err("the key is empty; specify a key of at least one byte".into())
-        }
         KvAction::Put { key, value, expect, ttl, keep_ttl } => {
             let params = [("expect", *expect), ("ttl_ms", *ttl)];
             let request = write_request(Method::PUT, key, &params, read_value(value)?);
@@ -208,18 +201,11 @@ pub(super) async fn run(
             print_warning(&response);
             print_revision(&response)
         }
-        KvAction::Get { backup: Some(_), .. } | KvAction::Export { backup: Some(_), .. }
-            if courier.is_some() =>
-        {
-            Err(Failure::usage("--backup reads only the cluster's own keys; omit --of"))
+        KvAction::Get { key, backup: Some(file), revision: true, .. } => {
+            backup::get(file, key, Field::Revision)
         }
-        KvAction::Get { key, backup: Some(file), revision, ttl, .. } => {
-            let field = match (revision, ttl) {
-                (true, _) => Field::Revision,
-                (_, true) => Field::Ttl,
-                _ => Field::Value,
-            };
-            backup::get(file, key, field)
+        KvAction::Get { key, backup: Some(file), ttl, .. } => {
+            backup::get(file, key, if *ttl { Field::Ttl } else { Field::Value })
         }
         KvAction::Export { prefix, backup: Some(file), .. } => backup::export(file, prefix),
         KvAction::Get { key, ttl: true, consistency, .. } => {
@@ -238,13 +224,32 @@ pub(super) async fn run(
         KvAction::Export { prefix, consistency, .. } => {
             export::export(client_args, courier, prefix, *consistency).await
         }
-        KvAction::Import { .. } if courier.is_some() => Err(Failure::usage(
-            "import can't write to a remote cluster; omit --of, or use `holm kv apply --of`",
-        )),
         KvAction::Import { file, keep_existing } => {
             let existing = if *keep_existing { Existing::Keep } else { Existing::Overwrite };
             import::import(client_args, file, existing).await
         }
+    }
+}
+
+/// Refuses an empty key, and the actions that can't work on the remote cluster of a `courier`.
+fn check_arguments(courier: Option<&str>, action: &KvAction) -> Result<(), Failure> {
+    match action {
+        KvAction::Put { key, .. }
+        | KvAction::Renew { key, .. }
+        | KvAction::Get { key, .. }
+        | KvAction::Delete { key: Some(key), prefix: false, .. }
+            if key.is_empty() =>
+        {
+            Err("the key is empty; specify a key of at least one byte".into())
+        }
+        _ if courier.is_none() => Ok(()),
+        KvAction::Get { backup: Some(_), .. } | KvAction::Export { backup: Some(_), .. } => {
+            Err(Failure::usage("--backup reads only the cluster's own keys; omit --of"))
+        }
+        KvAction::Import { .. } => Err(Failure::usage(
+            "import can't write to a remote cluster; omit --of, or use `holm kv apply --of`",
+        )),
+        _ => Ok(()),
     }
 }
 

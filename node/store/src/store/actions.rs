@@ -88,6 +88,7 @@ impl Action {
                     Some(RenewalReply::Permanent) => Some("permanent"),
                     _ => None,
                 };
+
                 let ttl_ms = Some(renewal.ttl_ms);
                 Self { ttl_ms, no_effect, ..Self::on_key("renew", &renewal.key) }
             }
