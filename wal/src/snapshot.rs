@@ -85,18 +85,21 @@ impl Snapshots {
         Self::open_with_scope(disk, VerifyScope::All)
     }
 
-    /// Reads the intact snapshots, oldest first, and changes nothing. Another process may be using
-    /// the disk.
+    /// Reads the intact snapshots, oldest first, and adds the names of the others to
+    /// `corrupt_files`. Changes nothing, so another process may be using the disk.
     ///
     /// # Errors
     /// [`Error::Version`] for an unsupported format version, or any I/O error.
     #[doc(hidden)]
-    pub fn read_intact(disk: &dyn Disk) -> Result<Vec<Snapshot>, Error> {
+    pub fn read_intact(
+        disk: &dyn Disk,
+        corrupt_files: &mut Vec<String>,
+    ) -> Result<Vec<Snapshot>, Error> {
         let names = disk.list().map_err(Error::io("listing", "the snapshots' directory"))?;
 
         let mut intact = Vec::new();
         for name in names.chunks(1) {
-            let Some(snapshot) = read_newest_intact(disk, name, &mut Vec::new())? else { continue };
+            let Some(snapshot) = read_newest_intact(disk, name, corrupt_files)? else { continue };
 
             // The file may have been freed between its verification and this copy.
             if crc32fast::hash(&snapshot.data) == snapshot.id().checksum {

@@ -157,6 +157,10 @@ fn run(command: Command) -> Result<ExitCode, Failure> {
         Command::Counter {
             action: CounterAction::Get { name, backup: Some(file), .. }, ..
         } => kv::backup::get_counter(&file, &name),
+        Command::Counter {
+            action: CounterAction::List { prefix, backup: Some(file), output },
+            ..
+        } => kv::backup::list_counters(&file, &prefix, output),
         Command::Counter { action, client_args } => {
             block_on(client::counter(&client_args, &action))
         }
@@ -438,6 +442,9 @@ enum CounterAction {
         /// List only counters whose names start with this prefix
         #[arg(default_value = "", hide_default_value = true)]
         prefix: String,
+        /// Read this backup file instead of the cluster
+        #[arg(long, value_name = "FILE")]
+        backup: Option<std::path::PathBuf>,
         /// Output format; json prints one object per counter
         #[arg(short, long, value_enum, default_value = "table")]
         output: Output,

@@ -14,7 +14,7 @@ fn listing(cluster: &TestCluster, flags: &str, last: &str) -> Vec<(u64, String)>
         let index = line.split_whitespace().next().unwrap().parse().unwrap();
         (index, line.rsplit_once("s  ").unwrap().1.to_owned())
     };
-    text.lines().skip(2).map(parse).collect()
+    text.lines().skip(3).map(parse).collect()
 }
 
 #[test]
@@ -43,6 +43,7 @@ fn deleted_prefix_and_overwritten_key_come_back_under_load() {
     holm(&format!("backup earlier --at {} --data-dir node1/data", mistake - 1));
     assert_eq!(holm("kv get motd --backup earlier"), "first");
     assert_eq!(holm("counter get visits --backup earlier"), "5");
+    assert_eq!(holm("counter list v --backup earlier"), "visits  5");
     clients.stop();
 
     let future = "backup future --at 99999999 --data-dir node1/data";
@@ -61,6 +62,9 @@ fn listing_describes_effects_and_keeps_text_as_text() {
     holm("kv renew k/a --ttl 90s");
     holm("counter add k/n -5 --key once");
     holm("counter delete --prefix k/");
+    holm("kv put k/b kept --keep-ttl");
+    fs::write(cluster.path("change"), r#"{"delete_prefixes":["k/b","other/"]}"#).unwrap();
+    holm("kv apply change");
     cluster.put(1, "k/\u{1b}[2J\n9  put", "\n");
 
     let lines = listing(&cluster, "--prefix k/", "[2J");
@@ -71,12 +75,14 @@ fn listing_describes_effects_and_keeps_text_as_text() {
         "renew k/a (TTL 1m 30s, no effect: missing)",
         "add k/n (-5)",
         "delete counter prefix k/ (1 counter)",
+        "put k/b (4 bytes, keeps TTL)",
+        "delete prefix k/b (1 key in all prefixes)",
         r#"put "k/\u001b[2J\n9  put" (1 byte)"#,
     ];
     assert_eq!(lines.iter().map(|(_, action)| action).collect::<Vec<_>>(), expected);
 
     let index = lines[0].0;
-    let range = format!("inspect log node1/data --from {index} --to {index} -o json");
+    let range = format!("inspect log --data-dir node1/data --from {index} --to {index} -o json");
     let json = holm(&format!("{range} --values")).stdout;
     let objects: Vec<Value> =
         json.lines().map(|line| serde_json::from_str(line).unwrap()).collect();

@@ -21,7 +21,7 @@ pub(crate) mod witness;
 
 /// Calls `check` in a new context, and returns the name of the first checker that has failed.
 #[cfg(test)]
-fn failed_checker(check: impl FnOnce() + Send + 'static) -> Option<&'static str> {
+pub(super) fn failed_checker(check: impl FnOnce() + Send + 'static) -> Option<&'static str> {
     let findings = super::context::isolate(crate::common::outcome::Tracing::Off, check);
     findings.violation.map(|violation| violation.checker)
 }

@@ -13,7 +13,7 @@ pub(crate) mod operations;
 mod proposals;
 mod recoveries;
 mod remote;
-mod rewinds;
+pub(crate) mod rewinds;
 mod rpc;
 mod server_calls;
 pub(crate) mod snapshots;

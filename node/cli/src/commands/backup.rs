@@ -35,7 +35,7 @@ Examples:
   holm backup harbour.backup --endpoint 10.0.0.1
   holm backup - | gzip > harbour.backup.gz
   holm backup last.backup --consistency local --endpoint 10.0.0.3    # after a loss of quorum
-  holm backup before.backup --at 4710 --data-dir /var/lib/holm        # an earlier state";
+  holm backup before.backup --at 4710 --data-dir /var/lib/holm/node1  # an earlier state";
 pub(super) const RESTORE_EXAMPLES: &str = "\
 Examples:
   holm restore harbour.backup --stage --config node1/holm.toml    # likewise on each machine

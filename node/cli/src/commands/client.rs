@@ -68,7 +68,9 @@ pub(super) async fn counter(
             let deleted = response["deleted"].as_u64().ok_or(NOT_HOLM_ERROR)?;
             return print(format!("{deleted}\n").as_bytes());
         }
-        CounterAction::List { prefix, output } => return list(client_args, prefix, *output).await,
+        CounterAction::List { prefix, output, .. } => {
+            return list(client_args, prefix, *output).await;
+        }
     };
 
     let value = send_request(client_args, &request).await?.counter().ok_or(NOT_HOLM_ERROR)?;
@@ -83,9 +85,9 @@ struct CounterPage {
 }
 
 #[derive(Serialize, Deserialize)]
-struct Counter {
-    name: String,
-    value: i64,
+pub(super) struct Counter {
+    pub(super) name: String,
+    pub(super) value: i64,
 }
 
 /// Prints all counters whose names start with `prefix`, fetching them page by page.
@@ -96,25 +98,28 @@ async fn list(client_args: &ClientArgs, prefix: &str, output: Output) -> Result<
         let page: CounterPage =
             fetch_json(client_args, &ClientRequest::get(format!("{base_path}{after}"))).await?;
 
-        let lines: Vec<String> = match output {
-            Output::Json => {
-                page.counters.iter().map(serde_json::to_string).collect::<Result<_, _>>()?
-            }
-            Output::Table => {
-                let row =
-                    |counter: &Counter| vec![table_cell(&counter.name), counter.value.to_string()];
-                align_columns(&page.counters.iter().map(row).collect::<Vec<_>>())
-            }
-        };
-        for line in lines {
-            print(format!("{line}\n").as_bytes())?;
-        }
+        print_counters(&page.counters, output)?;
 
         match page.counters.last() {
             Some(last) if page.more => after = format!("&after={}", percent_encode(&last.name)),
             _ => return Ok(()),
         }
     }
+}
+
+pub(super) fn print_counters(counters: &[Counter], output: Output) -> Result<(), Failure> {
+    let lines: Vec<String> = match output {
+        Output::Json => counters.iter().map(serde_json::to_string).collect::<Result<_, _>>()?,
+        Output::Table => {
+            let row =
+                |counter: &Counter| vec![table_cell(&counter.name), counter.value.to_string()];
+            align_columns(&counters.iter().map(row).collect::<Vec<_>>())
+        }
+    };
+    for line in lines {
+        print(format!("{line}\n").as_bytes())?;
+    }
+    Ok(())
 }
 
 /// Like [`send_request`], but also decodes the response body as JSON.

@@ -17,9 +17,9 @@ use std::time::Duration;
 
 pub(super) const EXAMPLES: &str = "\
 Examples:
-  holm inspect log /var/lib/holm --prefix config/
+  holm inspect log /var/lib/holm/node1 --prefix config/
   holm inspect log --config node1/holm.toml --key config/dns --values
-  holm inspect log /var/lib/holm --from 4700 --to 4711 -o json";
+  holm inspect log /var/lib/holm/node1 --from 4700 --to 4711 -o json";
 
 /// The amount of the log after which the output is printed, and the progress is updated.
 const FLUSH_BYTES: u64 = 64 << 10;
@@ -28,6 +28,9 @@ const FLUSH_BYTES: u64 = 64 << 10;
 pub(super) struct LogArgs {
     /// The member's data_dir; the member may be running
     #[arg(value_name = "DIR")]
+    directory: Option<PathBuf>,
+    /// The same as DIR
+    #[arg(long, value_name = "DIR", conflicts_with = "directory")]
     data_dir: Option<PathBuf>,
     /// Configuration file of the member, instead of DIR
     #[arg(long, value_name = "FILE")]
@@ -77,7 +80,8 @@ pub(super) fn run(args: &LogArgs) -> Result<(), Failure> {
     }
 
     let opening = Spinner::indefinite("verifying the log");
-    let mut log = retained::open(args.config.as_deref(), args.data_dir.as_deref())?;
+    let data_dir = args.directory.as_deref().or(args.data_dir.as_deref());
+    let mut log = retained::open(args.config.as_deref(), data_dir)?;
     let (first, last) = log.range().into_inner();
     let now_ms = log.time_at(last)?.0;
     let span_ms = now_ms.saturating_sub(log.time_at(first)?.0);

@@ -1,7 +1,7 @@
 //! Finds and opens the data directory for `holm inspect log` and `holm backup --at`.
 
-use super::Failure;
 use super::settings::MemberOverrides;
+use super::{Failure, print_error};
 use holm_runtime::config::Start;
 use holm_runtime::storage::replay::RetainedLog;
 use holm_runtime::{ReplayError, Storage};
@@ -34,12 +34,11 @@ pub(super) fn open(config: Option<&Path>, data_dir: Option<&Path>) -> Result<Ret
 }
 
 fn open_directory(data_dir: &Path) -> Result<RetainedLog, Failure> {
-    use holm_wal::Error::{Absent, Io};
+    use holm_wal::Error::Io;
 
-    RetainedLog::open(data_dir).map_err(|error| {
+    let log = RetainedLog::open(data_dir).map_err(|error| {
         let name = data_dir.display();
         Failure::from(match &error {
-            ReplayError::Log(Absent) => format!("{name} has no log; specify a member's data_dir"),
             ReplayError::Log(Io { source, .. }) if source.kind() == ErrorKind::PermissionDenied => {
                 format!("{name}: {error}; run the command as the directory's owner, or with sudo")
             }
@@ -49,5 +48,10 @@ fn open_directory(data_dir: &Path) -> Result<RetainedLog, Failure> {
             ReplayError::Log(_) => format!("{name}: {error}; another member may have the history"),
             _ => format!("{name}: {error}"),
         })
-    })
+    })?;
+
+    for warning in log.warnings() {
+        print_error(&format!("warning: {warning}"));
+    }
+    Ok(log)
 }

@@ -417,6 +417,19 @@ impl<S: StateMachine> Replica<S> {
         Ok(())
     }
 
+    /// Raises the state to this build's version, as an entry at `index` would.
+    pub(crate) fn upgrade_to_build(
+        &mut self,
+        index: Index,
+        now: LogTime,
+    ) -> Result<(), ReplicaError> {
+        if self.system.version() < S::STATE_VERSION {
+            let command = system::Command::RaiseVersion(S::STATE_VERSION).encode();
+            self.apply_system(&command, index, now)?;
+        }
+        Ok(())
+    }
+
     /// Migrates the state machine through each version up to `target`.
     fn upgrade(&mut self, target: u32, index: Index) -> Result<(), ReplicaError> {
         if self.system.version() < target {

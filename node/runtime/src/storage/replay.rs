@@ -53,6 +53,9 @@ pub fn replay<S: StateMachine>(
     let mut log = RetainedLog::open(data_dir.as_ref())?;
     let last = last.unwrap_or(*log.range().end());
     log.check_index(last)?;
+    for warning in log.warnings() {
+        tracing::warn!("{warning}");
+    }
 
     let start = log.start();
     let mut replay = Replay::start(&mut log, state, start)?;
@@ -125,6 +128,17 @@ impl<S: StateMachine> Replay<S> {
     #[must_use]
     pub const fn state(&self) -> &S {
         &self.replica.state
+    }
+
+    /// Migrates this state to the build's [`STATE_VERSION`](StateMachine::STATE_VERSION), as the
+    /// cluster will once all members run the build. A replay itself runs only the upgrades in the
+    /// log. A later [`backup`](Self::backup) needs a build with that version.
+    ///
+    /// # Errors
+    /// [`ReplayError::State`] if the upgrade fails.
+    pub fn upgrade(&mut self) -> Result<(), ReplayError> {
+        let result = self.replica.upgrade_to_build(self.index(), self.meta.time);
+        result.map_err(ReplayError::of_replica)
     }
 
     /// Returns a backup of this state, which [`restore`](crate::restore) accepts like any other.

@@ -34,7 +34,8 @@ pub enum RestoreError {
     /// The backup belongs to a different cluster than expected. Nothing was changed.
     #[error(
         "the backup is of cluster {found:?}, not of {expected:?}; choose another file, or \
-         confirm that {found:?} is intended"
+         confirm that {found:?} is intended{}",
+        if found.starts_with('#') { " (a hash; give the real name, as with `--of`)" } else { "" }
     )]
     Cluster {
         /// The name of the backup's cluster.

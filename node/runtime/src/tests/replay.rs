@@ -110,6 +110,10 @@ async fn replay_upgrades_and_uses_stored_initial_state() {
     let shop = state_at(&path, <new::Shop>::default(), after).unwrap();
     assert_eq!((shop.state().0[&7].stock, shop.state().0[&7].deliveries), (42, 1));
     assert_eq!(state_at(&path, old::Shop::default(), before).unwrap().state().0[&7].stock, 41);
+    let mut pending = state_at(&path, <new::Shop>::default(), before).unwrap();
+    assert_eq!(pending.state().0[&7].deliveries, 1);
+    pending.upgrade().unwrap();
+    assert_eq!(pending.state().0[&7].deliveries, 0, "`on_upgrade` resets the field");
     let too_old = state_at(&path, old::Shop::default(), after).unwrap_err().to_string();
     assert!(too_old.contains("supports only version 0"), "{too_old}");
 
@@ -174,6 +178,9 @@ async fn witness_other_program_and_corruption_are_refused() {
     let other = state_at(&path, Store::default(), index).unwrap_err().to_string();
     assert!(other.contains("belongs to an unnamed state machine"), "{other}");
 
+    fs::write(path.join("diverged"), "").unwrap();
+    assert!(RetainedLog::open(&path).unwrap().warnings()[0].contains("may differ"));
+
     for (file, mut bytes) in files(&path) {
         if file.file_name().unwrap().to_string_lossy().starts_with("snapshot-") {
             *bytes.last_mut().unwrap() ^= 1;
@@ -181,5 +188,8 @@ async fn witness_other_program_and_corruption_are_refused() {
         }
     }
     let corrupt = state_at(&path, Counter(0), index).unwrap_err();
-    assert!(matches!(corrupt, ReplayError::Log(_)), "{corrupt}");
+    assert!(
+        matches!(corrupt, ReplayError::Log(holm_wal::Error::SnapshotDamaged { .. })),
+        "{corrupt}"
+    );
 }

@@ -20,10 +20,14 @@ pub struct Action {
     pub prefix: Option<String>,
     pub value: Option<Bytes>,
     pub ttl_ms: Option<u64>,
+    /// Whether a write leaves an existing expiry time as it is.
+    pub keeps_ttl: bool,
     /// The amount that is added to a counter.
     pub by: Option<i64>,
     /// The number of keys or counters that were deleted by prefix.
     pub deleted: Option<u64>,
+    /// The same for a transaction with several prefixes, whose reply has only their sum.
+    pub deleted_in_all: Option<u64>,
     /// A fixed name for the reason why the command has changed nothing.
     pub no_effect: Option<&'static str>,
 }
@@ -105,19 +109,21 @@ impl Action {
 
     /// Lists the deletions before the writes, because a key that is written is not deleted.
     fn of_transaction(transaction: Transaction, reply: Option<TransactionReply>) -> Vec<Self> {
-        let Transaction { change, delete_prefixes, .. } = transaction;
+        let Transaction { change, delete_prefixes, keep_ttl } = transaction;
         let is_conflict =
             matches!(reply, Some(TransactionReply { changed: Changed::Conflict { .. }, .. }));
         let no_effect = is_conflict.then_some("conflict");
 
-        // The reply has only one sum for all prefixes.
-        let has_count = delete_prefixes.len() == 1 && !is_conflict;
-        let deleted = reply.filter(|_| has_count).map(|reply| reply.deleted);
+        let sum = reply.filter(|_| !is_conflict).map(|reply| reply.deleted);
+        let deleted = sum.filter(|_| delete_prefixes.len() == 1);
+        let deleted_in_all = sum.filter(|_| delete_prefixes.len() > 1);
+        let delete_prefix =
+            |prefix| Self { deleted_in_all, ..Self::on_prefix("delete_prefix", prefix, deleted) };
+        let write = |(key, put)| Self { keeps_ttl: keep_ttl.contains(&key), ..Self::put(key, put) };
 
-        let prefixes = delete_prefixes.into_iter();
-        let prefixes = prefixes.map(|prefix| Self::on_prefix("delete_prefix", prefix, deleted));
+        let prefixes = delete_prefixes.into_iter().map(delete_prefix);
         let deletions = change.delete.into_iter().map(|key| Self::on_key("delete", key));
-        let writes = change.put.into_iter().map(|(key, put)| Self::put(key, put));
+        let writes = change.put.into_iter().map(write);
         prefixes.chain(deletions).chain(writes).map(|action| Self { no_effect, ..action }).collect()
     }
 }

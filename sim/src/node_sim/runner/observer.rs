@@ -10,7 +10,7 @@ use crate::node_sim::context::disturbances::Disturbances;
 use crate::node_sim::context::findings::count_event;
 use crate::node_sim::context::running::current_member;
 use crate::node_sim::context::{cluster, configurations};
-use crate::node_sim::workloads::store;
+use crate::node_sim::workloads::{rewinds, store};
 use crate::node_sim::world::{separate, slow_disk};
 use holm_raft_core::probe::{Periodic, Probe};
 use holm_raft_core::{Body, Configuration, Entry, Index, Input};
@@ -70,7 +70,10 @@ pub(super) fn observe(probe: Probe<'_>) {
         }
         Probe::WriteDeferred => count_event("writes that waited for a file"),
         Probe::SnapshotTaken => count_event("snapshots taken"),
-        Probe::SnapshotInstalled => count_event("snapshots installed"),
+        Probe::SnapshotInstalled => {
+            count_event("snapshots installed");
+            rewinds::record_install(current_member());
+        }
         Probe::RepairOffered => witness::check_repair_offer(current_member()),
         Probe::Readmitting => count_event("members in memory let in again"),
         Probe::WitnessMessage(message) => witness::check_received(message),

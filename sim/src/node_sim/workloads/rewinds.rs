@@ -20,12 +20,15 @@ use crate::node_sim::world::member::{Member, configured};
 use crate::node_sim::world::register::Register;
 use crate::node_sim::world::separate;
 use bytes::Bytes;
-use holm_runtime::storage::replay::RetainedLog;
+use holm_runtime::storage::replay::{EntrySummary, RetainedLog};
 use holm_runtime::store::Store;
 use holm_runtime::{Index, Replay, ReplayError, StateMachine};
-use holm_wal::{Error, SimDisk};
+use holm_wal::SimDisk;
+use std::collections::BTreeSet;
 
 const NAME: &str = "a rewind matches its index";
+/// A restore or a recovery continues at this index or a higher one.
+const RESTORED_INDEX_MIN: u64 = 1 << 40;
 
 /// A copy of a member's storage.
 struct Directory {
@@ -36,8 +39,9 @@ struct Directory {
     is_corrupt: bool,
     /// The highest index that was committed at the time of the copy.
     committed: u64,
-    /// Whether the member was up to date in a healthy cluster.
+    /// Whether the member had a snapshot, or was up to date in a healthy cluster.
     has_history: bool,
+    has_installed: bool,
 }
 
 #[derive(Default)]
@@ -45,15 +49,28 @@ struct Directories(Vec<Directory>);
 
 impl RunState for Directories {}
 
+/// The members that have installed a snapshot.
+#[derive(Default)]
+struct Installers(BTreeSet<u64>);
+
+impl RunState for Installers {}
+
+pub(crate) fn record_install(member: u64) {
+    Installers::with(|Installers(members)| members.insert(member));
+}
+
 impl Directory {
     fn of(survivor: &Survivor) -> Self {
+        let member = (survivor.config)().node;
+        let is_snapshot = |name: &str| name.starts_with("snapshot-") && name.ends_with(".holm");
         Self {
-            member: (survivor.config)().node,
+            member,
             files: survivor.files.clone(),
             initial: survivor.database.copy().open(),
             is_corrupt: survivor.is_corrupt,
             committed: log_time::last_index(),
-            has_history: false,
+            has_history: survivor.files.iter().any(|(name, _)| is_snapshot(name)),
+            has_installed: Installers::with(|Installers(members)| members.contains(&member)),
         }
     }
 
@@ -61,7 +78,6 @@ impl Directory {
     fn explains(&self, error: &ReplayError) -> bool {
         match error {
             ReplayError::Storage(_) => !self.has_history || (uses_databases() && !uses_store()),
-            ReplayError::Log(Error::Absent) => !self.has_history,
             ReplayError::Log(_) => self.is_corrupt,
             _ => false,
         }
@@ -109,11 +125,21 @@ fn rewind(copy: &Directory, random: &mut Random) -> Result<(), Failure> {
     if last > copy.committed.max(first) {
         return Err(format!("it offers index {last}, but {} is committed", copy.committed).into());
     }
-    if log.start() > Index(0) {
-        count_event("rewinds from a snapshot");
-    }
 
     let index = random.between(first, last);
+    let mut entries = log.entries(log.start(), Index(index)).flatten();
+    let events = [
+        ("rewinds compared", true),
+        ("rewinds from a snapshot", log.start() > Index(0)),
+        ("rewinds after an install", copy.has_installed),
+        ("rewinds after a restore", first >= RESTORED_INDEX_MIN),
+        (
+            "rewinds after an upgrade",
+            entries.any(|it| EntrySummary::of(&it).kind == "upgrade_state"),
+        ),
+    ];
+    drop(entries);
+
     if uses_store() {
         let store = state_at(log, Store::default, index)?;
         store::check_copy(store.state(), index)?;
@@ -130,7 +156,9 @@ fn rewind(copy: &Directory, random: &mut Random) -> Result<(), Failure> {
         }
     }
 
-    count_event("rewinds compared");
+    for (event, _) in events.into_iter().filter(|(_, has_occurred)| *has_occurred) {
+        count_event(event);
+    }
     Ok(())
 }
 

@@ -1,9 +1,10 @@
-//! `holm kv get`, `holm kv export` and `holm counter get` with `--backup`, which need no cluster.
+//! The commands that read keys and counters with `--backup`, and so need no cluster.
 
 use super::export_file::{header_line, to_line, trailer_line};
 use super::listing::{Change, print_remaining_ttl};
+use crate::commands::client::{Counter, print_counters};
 use crate::commands::input::Input;
-use crate::commands::{Failure, StdoutWriter, print, print_error, print_raw};
+use crate::commands::{Failure, Output, StdoutWriter, print, print_error, print_raw};
 use crate::progress::Spinner;
 use holm_runtime::store::Store;
 use holm_runtime::store::page::KeyFilter;
@@ -39,6 +40,25 @@ pub(in crate::commands) fn get_counter(file: &Path, name: &str) -> Result<(), Fa
     print(format!("{}\n", load(file)?.state().counter(name)).as_bytes())
 }
 
+pub(in crate::commands) fn list_counters(
+    file: &Path,
+    prefix: &str,
+    output: Output,
+) -> Result<(), Failure> {
+    let backup = load(file)?;
+    let mut after = None;
+    loop {
+        let (page, has_more) = backup.state().counters(prefix, after.as_deref());
+        after = page.last().map(|(name, _)| name.clone());
+
+        let page: Vec<_> = page.into_iter().map(|(name, value)| Counter { name, value }).collect();
+        print_counters(&page, output)?;
+        if !has_more {
+            return Ok(());
+        }
+    }
+}
+
 /// Prints the keys that start with `prefix`, in the format of an export.
 pub(super) fn export(file: &Path, prefix: &str) -> Result<(), Failure> {
     let backup = load(file)?;
@@ -66,7 +86,11 @@ pub(super) fn export(file: &Path, prefix: &str) -> Result<(), Failure> {
     }
 
     if records == 0 && !prefix.is_empty() {
-        print_error(&format!("no key starts with `{prefix}`"));
+        let index = backup.index();
+        print_error(&format!(
+            "the backup of index {index} has no key that starts with `{prefix}`; after a deletion, \
+             rewind to an earlier index"
+        ));
     }
     print(trailer_line(records, store.revision()).as_bytes())
 }
@@ -80,7 +104,7 @@ fn remaining_ttl_ms(backup: &Replay<Store>, key: &str) -> Option<u64> {
 
 /// Reads and verifies a backup of the store, from standard input if `path` is `-`.
 fn load(path: &Path) -> Result<Replay<Store>, String> {
-    let hint = "specify a file created by `holm backup`";
+    let hint = "specify a file that `holm backup` has created, as a user who can read it";
     let Input { name, mut file } =
         Input::open(path).map_err(|problem| format!("{problem}; {hint}"))?;
     if file.is_terminal() {

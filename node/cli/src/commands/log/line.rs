@@ -15,7 +15,7 @@ use std::fmt::Write;
 /// The width of the column with the age.
 const AGE_WIDTH: usize = 8;
 
-/// Returns the first line, which says how far back the log reaches, and a table's titles.
+/// Returns the first line, which says how far back the log reaches, and a table's legend.
 pub(super) fn header(output: Output, node: u64, first: Index, last: Index, span_ms: u64) -> String {
     if output == Output::Json {
         return to_line(
@@ -26,6 +26,7 @@ pub(super) fn header(output: Output, node: u64, first: Index, last: Index, span_
     let width = index_width(last);
     format!(
         "member {node} retains the states from index {first} to {last}, which span {} of log time\n\
+         ages count back from entry {last}, not from now\n\
          {:>width$}  {:>AGE_WIDTH$}  ACTION\n",
         format_time(span_ms),
         "INDEX",
@@ -50,6 +51,8 @@ pub(super) struct Line<'a> {
     by: Option<i64>,
     #[serde(skip_serializing_if = "Option::is_none")]
     deleted: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    deleted_in_all: Option<u64>,
     /// The number of commands in an application's batch.
     #[serde(skip_serializing_if = "Option::is_none")]
     commands: Option<u64>,
@@ -58,6 +61,8 @@ pub(super) struct Line<'a> {
     bytes: Option<u64>,
     #[serde(skip_serializing_if = "Option::is_none")]
     ttl_ms: Option<u64>,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    keeps_ttl: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
     no_effect: Option<&'static str>,
     #[serde(skip_serializing_if = "Option::is_none", serialize_with = "as_base64")]
@@ -86,9 +91,11 @@ impl<'a> Line<'a> {
             detail: entry.detail.as_deref().filter(|_| action.kind == entry.kind),
             by: action.by,
             deleted: action.deleted,
+            deleted_in_all: action.deleted_in_all,
             commands: (is_opaque && count > 1).then_some(count),
             bytes: bytes.or_else(|| is_opaque.then(command_bytes)).map(|bytes| bytes as u64),
             ttl_ms: action.ttl_ms,
+            keeps_ttl: action.keeps_ttl,
             no_effect: action.no_effect,
             value: None,
         }
@@ -135,9 +142,11 @@ impl<'a> Line<'a> {
             self.detail.map(str::to_owned),
             self.by.map(|by| format!("{by:+}")),
             self.deleted.map(|count| pluralize(count, noun)),
+            self.deleted_in_all.map(|count| format!("{} in all prefixes", pluralize(count, noun))),
             self.commands.map(|count| pluralize(count, "command")),
             self.bytes.map(|count| pluralize(count, "byte")),
             self.ttl_ms.map(|ttl_ms| format!("TTL {}", format_time(ttl_ms))),
+            self.keeps_ttl.then(|| "keeps TTL".to_owned()),
             self.no_effect.map(|reason| format!("no effect: {reason}")),
         ];
         notes.into_iter().flatten().collect()

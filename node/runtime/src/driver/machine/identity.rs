@@ -334,7 +334,7 @@ impl IdentityCheck {
         };
 
         // A leader that has lost its record states nothing until it has learned from a peer.
-        let stated = || peers().filter(|peer| peer.is_established).find_map(|peer| peer.initial);
+        let stated = || agreed_initial_state(peers());
         let initial = reference.and_then(|identity| identity.initial.or_else(stated));
         let comparison = contents.compare(initial);
         let hold = match comparison {
@@ -387,11 +387,7 @@ impl IdentityCheck {
         }
 
         let peers = cx.capabilities.identities().map(|(_, peer)| peer);
-        let peers = peers.filter(|peer| peer.is_established && peer.machine.matches(machine));
-
-        // The record is permanent, so one peer's wrong record must not spread.
-        let mut stated = peers.filter_map(|peer| peer.initial);
-        self.own.initial = stated.next().filter(|first| stated.all(|other| other == *first));
+        self.own.initial = agreed_initial_state(peers.filter(|peer| peer.machine.matches(machine)));
         self.needs_save |= self.own.initial.is_some();
     }
 
@@ -423,5 +419,30 @@ impl IdentityCheck {
             cx.files.save(Update::Identity(self.own.clone()));
         }
         Ok(())
+    }
+}
+
+/// Returns the initial state that the established `peers` state, unless they disagree. Peers that
+/// have not responded yet don't count, because waiting for a lost member would never end.
+fn agreed_initial_state<'a>(peers: impl Iterator<Item = &'a Identity>) -> Option<Contents> {
+    let mut stated = peers.filter(|peer| peer.is_established).filter_map(|peer| peer.initial);
+    stated.next().filter(|first| stated.all(|other| other == *first))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn initial_state_needs_agreement_of_established_peers() {
+        let peer = |hash, is_established| Identity {
+            initial: Some(Contents::in_memory(hash, 0)),
+            is_established,
+            ..Identity::default()
+        };
+
+        let agreeing = [peer(2, false), peer(1, true), Identity::default(), peer(1, true)];
+        assert_eq!(agreed_initial_state(agreeing.iter()), agreeing[1].initial);
+        assert_eq!(agreed_initial_state([peer(1, true), peer(2, true)].iter()), None);
     }
 }

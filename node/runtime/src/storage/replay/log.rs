@@ -2,6 +2,7 @@
 
 use super::ReplayError;
 use crate::messages::identity::{Identity, MachineName};
+use crate::storage::alarm::Alarm;
 use crate::storage::backup::hashed_name;
 use crate::storage::initial_state::InitialState;
 use crate::storage::member_files::MemberFiles;
@@ -31,6 +32,7 @@ pub struct RetainedLog {
     pub(super) identity: Option<Identity>,
     pub(super) initial_state: Option<InitialState>,
     pub(super) cluster: String,
+    warnings: Vec<String>,
     first: Index,
     last: Index,
 }
@@ -57,8 +59,9 @@ impl RetainedLog {
 
     fn read(disk: &Arc<dyn Disk>) -> Result<Self, ReplayError> {
         // The snapshots come first, so that the view of the log reaches up to them.
-        let mut snapshots = Snapshots::read_intact(&**disk)?;
-        let wal = ReadOnlyWal::from_disk(Arc::clone(disk))?;
+        let mut corrupt_files = Vec::new();
+        let mut snapshots = Snapshots::read_intact(&**disk, &mut corrupt_files)?;
+        let wal = ReadOnlyWal::from_disk(Arc::clone(disk)).map_err(read_error)?;
         let me = wal.identity().member;
 
         let files = MemberFiles::load(&**disk, me)?;
@@ -72,7 +75,10 @@ impl RetainedLog {
         let start = wal.start().id;
         let newest = snapshots.last().map_or(EntryId::ZERO, |snapshot| snapshot.meta.last);
         if newest.index < start.index {
-            return Err(Error::SnapshotMissing { start, snapshot: newest }.into());
+            let corrupt = corrupt_files.pop().map(|name| Error::SnapshotDamaged { name });
+            return Err(corrupt
+                .unwrap_or(Error::SnapshotMissing { start, snapshot: newest })
+                .into());
         }
 
         // A snapshot that the log does not contain has superseded the log, as after an install.
@@ -93,8 +99,19 @@ impl RetainedLog {
         }
 
         let cluster = hashed_name(wal.identity().cluster);
-        let MemberFiles { identity, initial_state, .. } = files;
-        Ok(Self { wal, snapshots, is_whole, identity, initial_state, cluster, first, last })
+        let MemberFiles { identity, initial_state, alarm, .. } = files;
+        let warnings = describe_doubts(&corrupt_files, alarm);
+        Ok(Self {
+            wal,
+            snapshots,
+            is_whole,
+            identity,
+            initial_state,
+            cluster,
+            warnings,
+            first,
+            last,
+        })
     }
 
     /// Gives backups the name of the cluster instead of its hash. Fails if the log is another's.
@@ -106,6 +123,11 @@ impl RetainedLog {
 
         name.clone_into(&mut self.cluster);
         Ok(())
+    }
+
+    /// The reasons why another member's history may be longer, or different.
+    pub fn warnings(&self) -> &[String] {
+        &self.warnings
     }
 
     /// The member that owns the directory.
@@ -185,9 +207,26 @@ fn find_committed(disk: &Arc<dyn Disk>, wal: &ReadOnlyWal) -> Index {
     proven.max().unwrap_or(Index(0))
 }
 
+fn describe_doubts(corrupt_files: &[String], alarm: Option<Alarm>) -> Vec<String> {
+    let describe = |name| format!("{name} is corrupt, so another member may have more history");
+    let mut warnings: Vec<_> = corrupt_files.iter().map(describe).collect();
+
+    // A diverged member may have the only copy of some writes, so it is not refused.
+    if let Some(alarm) = alarm {
+        warnings.push(format!(
+            "this member has the file `{}`, so its history may differ from the cluster's",
+            alarm.file_name()
+        ));
+    }
+    warnings
+}
+
 fn read_error(error: Error) -> ReplayError {
     match error {
         Error::NotHeld { index, .. } => ReplayError::Compacted { index },
+        Error::Absent => ReplayError::Storage(
+            "the directory has no log; specify the data_dir in a member's configuration".into(),
+        ),
         error => error.into(),
     }
 }
