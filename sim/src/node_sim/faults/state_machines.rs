@@ -82,6 +82,7 @@ impl Nemesis {
         };
 
         let mut since = now();
+        let mut detection = 0;
         while cluster::leader() == Some(node)
             && !is_stopping()
             && blocks_progress()
@@ -93,7 +94,14 @@ impl Nemesis {
                 since = now();
             }
 
-            let detection = if fault == StateFault::HangSave { SILENT_SAVE_MICROS } else { 0 };
+            // A save that hangs does not get as far as failing.
+            let hang = (node, StateFault::HangSave);
+            if fault != StateFault::HangApplier
+                && StateFaults::with(|faults| faults.active.contains(&hang))
+            {
+                detection = SILENT_SAVE_MICROS;
+            }
+
             let failover = RECONNECT_MICROS + FAILOVER_TIMEOUTS * self.election_timeout();
             if now() > since + detection + failover {
                 let fault = fault.keyword();

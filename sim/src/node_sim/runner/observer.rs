@@ -70,10 +70,7 @@ pub(super) fn observe(probe: Probe<'_>) {
         }
         Probe::WriteDeferred => count_event("writes that waited for a file"),
         Probe::SnapshotTaken => count_event("snapshots taken"),
-        Probe::SnapshotInstalled => {
-            count_event("snapshots installed");
-            rewinds::record_install(current_member());
-        }
+        Probe::SnapshotInstalled => rewinds::record_install(current_member()),
         Probe::RepairOffered => witness::check_repair_offer(current_member()),
         Probe::Readmitting => count_event("members in memory let in again"),
         Probe::WitnessMessage(message) => witness::check_received(message),

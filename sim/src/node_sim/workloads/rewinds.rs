@@ -55,7 +55,9 @@ struct Installers(BTreeSet<u64>);
 
 impl RunState for Installers {}
 
+/// Counts the installation of a snapshot, and remembers its member.
 pub(crate) fn record_install(member: u64) {
+    count_event("snapshots installed");
     Installers::with(|Installers(members)| members.insert(member));
 }
 
