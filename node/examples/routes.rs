@@ -33,6 +33,11 @@ impl StateMachine for Routes {
         self.0.change([route])
     }
 
+    /// Commands and reads are quick, so they need no blocking thread.
+    fn may_block(&self, _: holm::Position) -> bool {
+        false
+    }
+
     fn snapshot(&self) -> Self {
         self.clone()
     }

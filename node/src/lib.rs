@@ -156,9 +156,9 @@ pub use compat::root::*;
 pub use holm_raft_core::Index;
 #[doc(inline)]
 pub use holm_runtime::{
-    Applied, Client, Config, Consistency, Durable, DurableStateMachine, Error, Leadership, Node,
-    NodeBuilder, OpenError, Position, ProposeOptions, ReadOptions, ReadResult, Since, StateHasher,
-    StateMachine, StateResult, Stop, Table, TableEntry, Watch,
+    Applied, Batcher, Client, Config, Consistency, Durable, DurableStateMachine, Error, Leadership,
+    Node, NodeBuilder, OpenError, Position, ProposeOptions, ReadOptions, ReadResult, Since,
+    StateHasher, StateMachine, StateResult, Stop, Table, TableEntry, Watch,
 };
 #[doc(inline)]
 pub use holm_runtime::{courier, store, topology};

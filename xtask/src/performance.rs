@@ -24,7 +24,8 @@ const SPEED_RUNS: [(&str, &str); 4] = [
     (
         "retries",
         "--embedder-defaults --work put --clients 1,256 \
-         --subjects holm,holm,holm-session,holm-keyed",
+         --subjects holm,holm,holm-session,holm-keyed,holm-non-blocking,holm-batcher,\
+         openraft,openraft-batcher",
     ),
     (
         "single-thread",
@@ -45,7 +46,8 @@ const CLUSTER_PARTS: [(&str, &str); 6] = [
     ("counts", "--subjects holm-http"),
     ("idle", "--rounds 7 --subjects holm-http,holm-release,etcd"),
 ];
-/// Builds today's benchmark member with the library of the commit `$0`, and prints its path.
+/// Builds today's benchmark member with the library of the commit `$0`, and prints its path. That
+/// library has no batcher, which none of its runs uses.
 const BUILD_RELEASE_MEMBER: &str = r#"set -eo pipefail
 directory=target/bench/release-$0
 if [ ! -e "$directory/Cargo.toml" ]; then
@@ -55,6 +57,7 @@ sed -i 's|^members = \[|& "benches/member",|' "$directory/Cargo.toml"
 fi
 cp -pr benches/member "$directory/benches"
 cd "$directory"
+sed -i 's/::Batcher</::Client</; s/node.batcher()/node.client()/' benches/member/src/embedded.rs
 cargo build --release -p holm-bench-member --features holm --target-dir target
 echo "$directory/target/release/holm-bench-member""#;
 const VERSIONS: &str = r#"echo component,version

@@ -1,7 +1,7 @@
 //! A benchmark member that embeds the Holm library. The clients are tasks in the same process, and
 //! send their requests to this member whether or not it is the leader.
 
-use crate::machines::{KeyValue, Map};
+use crate::machines::{KeyValue, MAY_BLOCK, Map};
 use bytes::Bytes;
 use holm::config::{KeyPair, KeyRing, Listen, Secret, Security, Start, Storage};
 use holm::store::Store;
@@ -9,6 +9,8 @@ use holm::topology::{Island, Member, Topology};
 use holm::{Config, Node, ProposeOptions};
 use holm_bench_member::load::{Client, Load, Workload, key};
 use holm_bench_member::member::{MemberArgs, Retries, report_leader_changes, run_loads};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 /// With the default retention, a load would fill the table of idempotency keys within seconds.
@@ -51,6 +53,7 @@ pub(crate) async fn run(args: &MemberArgs) -> Result<(), String> {
         config.request_timeout = KEY_RETENTION / 2;
     }
 
+    MAY_BLOCK.store(!args.non_blocking, Ordering::Relaxed);
     if args.own_state {
         serve::<Map>(config, args).await
     } else {
@@ -77,6 +80,7 @@ fn pair(id: u64) -> KeyPair {
 struct Task<S: KeyValue> {
     node: Node<S>,
     session: holm::Client<S>,
+    batcher: Arc<holm::Batcher<S>>,
     retries: Option<Retries>,
     last_key: u128,
     work: Workload,
@@ -84,9 +88,11 @@ struct Task<S: KeyValue> {
 }
 
 fn clients<S: KeyValue>(node: &Node<S>, load: Load, retries: Option<Retries>) -> Vec<Task<S>> {
+    let batcher = Arc::new(node.batcher());
     let task = |client| Task {
         node: node.clone(),
         session: node.client(),
+        batcher: Arc::clone(&batcher),
         retries,
         last_key: node.random().into(),
         work: load.work,
@@ -100,6 +106,7 @@ impl<S: KeyValue> Task<S> {
         match self.retries {
             None => self.node.propose(command).await.is_ok(),
             Some(Retries::Session) => self.session.propose(command).await.is_ok(),
+            Some(Retries::Batcher) => self.batcher.propose(command).await.is_ok(),
             Some(Retries::Key) => {
                 let options = ProposeOptions::with_key(self.next_key());
                 self.node.propose_with(command, options).await.is_ok()

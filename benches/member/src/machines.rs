@@ -5,6 +5,10 @@ use holm::StateMachine;
 use holm::store::{Command, Store};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+/// The result of [`Map::may_block`], which at first is the default.
+pub(crate) static MAY_BLOCK: AtomicBool = AtomicBool::new(true);
 
 /// The operations of the workloads.
 pub(crate) trait KeyValue: StateMachine + Default {
@@ -27,7 +31,7 @@ impl KeyValue for Store {
     }
 }
 
-/// An application's own state machine, which overrides no default. It does the same work as the
+/// An application's own state machine, with the default behaviour. It does the same work as the
 /// state machine of the openraft member.
 #[derive(Clone, Default, Serialize, Deserialize)]
 pub(crate) struct Map {
@@ -60,6 +64,10 @@ impl StateMachine for Map {
                 *counter
             }
         }
+    }
+
+    fn may_block(&self, _: holm::Position) -> bool {
+        MAY_BLOCK.load(Ordering::Relaxed)
     }
 
     fn snapshot(&self) -> Self {

@@ -33,6 +33,9 @@ pub struct MemberArgs {
     /// Run a state machine of the application instead of the built-in store
     #[arg(long)]
     pub own_state: bool,
+    /// Declare that this state machine never blocks
+    #[arg(long)]
+    pub non_blocking: bool,
     /// Make retries of writes safe in this way
     #[arg(long)]
     pub retries: Option<Retries>,
@@ -63,6 +66,8 @@ pub enum Retries {
     Key,
     /// A session for each client
     Session,
+    /// Clients share entries, and in Holm their session
+    Batcher,
 }
 
 impl MemberArgs {

@@ -64,6 +64,11 @@ impl StateMachine for Policies {
         self.audit.on_new_epoch(floor);
     }
 
+    /// Commands and reads are quick, so they need no blocking thread.
+    fn may_block(&self, _: holm::Position) -> bool {
+        false
+    }
+
     fn snapshot(&self) -> Self {
         self.clone()
     }

@@ -21,6 +21,11 @@ impl StateMachine for Counter {
         self.0
     }
 
+    /// Commands and reads are quick, so they need no blocking thread.
+    fn may_block(&self, _: holm::Position) -> bool {
+        false
+    }
+
     fn snapshot(&self) -> Self {
         self.clone()
     }

@@ -39,6 +39,7 @@ pub use config::security::{Security, WrongKey};
 pub use config::stop::Stop;
 pub use config::{Config, Listen, Start, Storage, VerifyLog};
 pub use handle::read::{Consistency, ReadOptions, ReadResult, Watch};
+pub use handle::writes::batcher::Batcher;
 pub use handle::writes::client::Client;
 pub use handle::{
     Leadership, MemberVerdict, Node, NodeBuilder, ProposeOptions, SnapshotReport, StateComparison,

@@ -64,6 +64,10 @@ holm_raft_core::mutations! {
     CancelledAttemptIgnored,
     /// Only the first command of a batch is applied.
     BatchAppliedInPart,
+    /// A shared entry includes the commands of callers that have stopped waiting.
+    CancelledCommandShared,
+    /// The callers of a shared entry get its replies in reverse order.
+    SharedRepliesReversed,
     /// The driver does not send the core's reports.
     ReportsNotExchanged,
     /// A restarted member knows no earlier leadership.

@@ -426,6 +426,7 @@ const NODE_EVENTS: &[&str] = &[
     "outages while redundant",
     "outages with progress",
     "overlapping commands in sessions",
+    "commands through a batcher",
     "owners that found their claim over",
     "packets lost and sent again",
     "payloads searched at the witness",

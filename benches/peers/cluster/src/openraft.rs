@@ -1,13 +1,14 @@
 //! An openraft 0.10 member with a minimal log, network and state machine. Writes are durable on a
 //! majority. Clients are tasks in the same process, or connect over TCP.
 
+mod batcher;
 mod log;
 mod network;
 mod serve;
 
 use crate::failover::{EARLIEST_CAMPAIGN_MS, HEARTBEAT_MS};
 use crate::load::{Client, Load, Workload, key};
-use crate::member::{MemberArgs, report_leader, run_loads};
+use crate::member::{MemberArgs, Retries, report_leader, run_loads};
 use ::openraft::async_runtime::WatchReceiver;
 use ::openraft::entry::RaftEntry;
 use ::openraft::raft::linearizable_read::LinearizerOption;
@@ -17,6 +18,7 @@ use ::openraft::{
     BasicNode, Config, EntryPayload, OptionalSend, RaftSnapshotBuilder, SnapshotPolicy,
     StoredMembership,
 };
+use batcher::Batcher;
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt};
 use log::FileLog;
@@ -43,8 +45,16 @@ const INITIALIZE_DELAY: Duration = Duration::from_millis(200);
 /// A command for the state machine.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) enum Request {
-    Add { name: String, by: i64 },
-    Put { key: String, value: Bytes },
+    Add {
+        name: String,
+        by: i64,
+    },
+    Put {
+        key: String,
+        value: Bytes,
+    },
+    /// Puts that share an entry. The reply is the revision of the last one.
+    Batch(Vec<Request>),
 }
 
 /// The new value of a counter, or the revision of a write.
@@ -91,7 +101,8 @@ pub(crate) async fn run(args: &MemberArgs) -> Result<(), String> {
     }
 
     report_leader_changes(&raft);
-    run_loads(|load| clients(&raft, &machine, load)).await
+    let batcher = (args.retries == Some(Retries::Batcher)).then(|| Batcher::start(raft.clone()));
+    run_loads(|load| clients(&raft, &machine, batcher.as_ref(), load)).await
 }
 
 /// Spawns a task that reports each new leader to the parent process.
@@ -123,13 +134,24 @@ pub(crate) async fn confirm(raft: &Raft) -> bool {
 struct Task {
     raft: Raft,
     machine: Machine,
+    batcher: Option<Arc<Batcher>>,
     work: Workload,
     client: usize,
 }
 
-fn clients(raft: &Raft, machine: &Machine, load: Load) -> Vec<Task> {
-    let task =
-        |client| Task { raft: raft.clone(), machine: machine.clone(), work: load.work, client };
+fn clients(
+    raft: &Raft,
+    machine: &Machine,
+    batcher: Option<&Arc<Batcher>>,
+    load: Load,
+) -> Vec<Task> {
+    let task = |client| Task {
+        raft: raft.clone(),
+        machine: machine.clone(),
+        batcher: batcher.cloned(),
+        work: load.work,
+        client,
+    };
     (0..load.clients).map(task).collect()
 }
 
@@ -158,7 +180,10 @@ impl Client for Task {
                 return confirmed;
             }
         };
-        self.raft.client_write(request).await.is_ok()
+        match &self.batcher {
+            Some(batcher) => batcher.write(request).await.is_some(),
+            None => self.raft.client_write(request).await.is_ok(),
+        }
     }
 }
 
@@ -196,6 +221,9 @@ impl State {
                 let counter = self.counters.entry(name).or_default();
                 *counter = counter.saturating_add_signed(by);
                 *counter
+            }
+            Request::Batch(requests) => {
+                requests.into_iter().fold(0, |_, request| self.apply(request))
             }
             Request::Put { key, value } => {
                 self.revision += 1;

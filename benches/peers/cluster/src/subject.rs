@@ -25,6 +25,10 @@ pub(crate) enum Subject {
     HolmKeyed,
     /// Holm, embedded, with a session for each client
     HolmSession,
+    /// Holm, embedded, with one batcher for all clients
+    HolmBatcher,
+    /// Holm, embedded, with a state machine whose `may_block` is false
+    HolmNonBlocking,
     /// Holm's binary over HTTP
     HolmHttp,
     /// The binary that --release names, over HTTP
@@ -35,6 +39,8 @@ pub(crate) enum Subject {
     Hashicorp,
     /// openraft with a file log, embedded
     Openraft,
+    /// openraft, embedded, with clients that share entries
+    OpenraftBatcher,
     /// openraft with one TCP connection per client
     OpenraftTcp,
     /// etcd over gRPC, with one connection per client
@@ -87,14 +93,17 @@ pub(crate) struct Start<'a> {
 }
 
 impl Subject {
-    pub(crate) const ALL: [Self; 14] = [
+    pub(crate) const ALL: [Self; 17] = [
         Self::Floor,
         Self::Holm,
         Self::HolmSealed,
         Self::HolmFollower,
         Self::HolmKeyed,
         Self::HolmSession,
+        Self::HolmBatcher,
+        Self::HolmNonBlocking,
         Self::Openraft,
+        Self::OpenraftBatcher,
         Self::Hashicorp,
         Self::HolmHttp,
         Self::HolmRelease,
@@ -113,6 +122,9 @@ impl Subject {
             Self::HolmSealed => "holm, embedded, encrypted",
             Self::HolmKeyed => "holm, idempotency keys",
             Self::HolmSession => "holm, client sessions",
+            Self::HolmBatcher => "holm, shared entries",
+            Self::HolmNonBlocking => "holm, may_block is false",
+            Self::OpenraftBatcher => "openraft, shared entries",
             Self::HolmOther => "holm, embedded, other build",
             Self::Hashicorp => "hashicorp/raft, embedded",
             Self::HolmHttp => "holm over HTTP",
@@ -132,8 +144,11 @@ impl Subject {
             | Self::HolmSealed
             | Self::HolmKeyed
             | Self::HolmSession
+            | Self::HolmBatcher
+            | Self::HolmNonBlocking
             | Self::HolmOther
             | Self::Hashicorp
+            | Self::OpenraftBatcher
             | Self::Openraft => Clients::InLeader,
             Self::HolmFollower => Clients::InFollower,
             Self::HolmHttp | Self::HolmRelease => Clients::Outside(Protocol::Http),
@@ -151,9 +166,15 @@ impl Subject {
         match work {
             Workload::Put => true,
             Workload::Add => !matches!(self, Self::Floor | Self::Etcd | Self::HolmSealed),
-            Workload::Read => {
-                !matches!(self, Self::Floor | Self::Redis | Self::HolmKeyed | Self::HolmSession)
-            }
+            Workload::Read => !matches!(
+                self,
+                Self::Floor
+                    | Self::Redis
+                    | Self::HolmKeyed
+                    | Self::HolmSession
+                    | Self::HolmBatcher
+                    | Self::OpenraftBatcher
+            ),
             Workload::Put16 | Workload::Batch16 | Workload::Batch128 => {
                 matches!(self, Self::Holm | Self::HolmOther | Self::Openraft | Self::Hashicorp)
             }
@@ -170,6 +191,8 @@ impl Subject {
             | Self::HolmSealed
             | Self::HolmKeyed
             | Self::HolmSession
+            | Self::HolmBatcher
+            | Self::HolmNonBlocking
                 if !executables.embedded.exists() =>
             {
                 Some("use `cargo xtask cluster`, which builds holm-bench-member")
@@ -209,14 +232,14 @@ impl Subject {
     fn own(self, executables: &Executables, start: &Start<'_>, position: usize) -> Command {
         let kind = match self {
             Self::Floor => "floor",
-            Self::Openraft | Self::OpenraftTcp => "openraft",
+            Self::Openraft | Self::OpenraftBatcher | Self::OpenraftTcp => "openraft",
             Self::Hashicorp => "hashicorp",
             _ => "holm",
         };
         let program = match self {
             Self::HolmOther => executables.other.as_ref(),
             Self::Hashicorp => executables.hashicorp.as_ref(),
-            Self::Floor | Self::Openraft | Self::OpenraftTcp => None,
+            Self::Floor | Self::Openraft | Self::OpenraftBatcher | Self::OpenraftTcp => None,
             _ => Some(&executables.embedded),
         };
 
@@ -236,7 +259,9 @@ impl Subject {
         for (flag, is_on) in [
             ("--memory", self == Self::HolmMemory),
             ("--sealed", self == Self::HolmSealed || has_defaults),
-            ("--own-state", has_defaults),
+            ("--own-state", has_defaults || self == Self::HolmNonBlocking),
+            ("--non-blocking", self == Self::HolmNonBlocking),
+            ("--retries=batcher", matches!(self, Self::HolmBatcher | Self::OpenraftBatcher)),
             ("--retries=key", self == Self::HolmKeyed),
             ("--retries=session", self == Self::HolmSession),
             ("--equal-timeouts", kind == "openraft" && executables.has_equal_timeouts),

@@ -2,6 +2,7 @@
 
 pub(crate) mod admission;
 pub(crate) mod batch;
+pub mod batcher;
 pub mod client;
 pub(crate) mod client_session;
 pub(crate) mod eviction;

@@ -10,7 +10,7 @@
 use bytes::Bytes;
 
 /// The longest varint, which encodes a 64-bit number.
-const VARINT_BYTES_MAX: usize = 10;
+pub(crate) const VARINT_BYTES_MAX: usize = 10;
 
 /// A sequence of encoded commands. Invariant: the bytes are a whole number of commands.
 #[derive(Clone, Debug, PartialEq, Eq)]

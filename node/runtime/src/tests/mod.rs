@@ -5,6 +5,7 @@ mod addresses;
 mod alone;
 mod applying;
 mod bank;
+mod batcher;
 mod batches;
 mod bootstrap;
 mod calls;

@@ -1,5 +1,6 @@
 //! The workload for overlapping proposals: plain ones, those with a short timeout, those whose
-//! future is dropped, those that share a client session, and those that are retried under overload.
+//! future is dropped, those that share a client session or its entries, and those that are
+//! retried under overload.
 //!
 //! Invariants:
 //! - A command takes effect at most once, whichever member forwards it, and whatever happens to the
@@ -10,12 +11,14 @@
 
 use super::clients::{NodeClient, check_error, timed, tolerate};
 use crate::node_sim::checkers::outcomes::{is_applied, track};
+use crate::node_sim::context::conditions::is_exact;
 use crate::node_sim::context::findings::{count_event, ensure};
 use crate::node_sim::schedule::call::{Call, CallKind, REPETITIONS_MAX};
 use crate::node_sim::world::member::{Member, configured};
 use crate::node_sim::world::network::{ConnectionFailure, Net};
 use crate::node_sim::world::register::{Change, Command, Register};
-use holm_runtime::{Applied, Client, Error, Node, ProposeOptions};
+use holm_runtime::{Applied, Batcher, Client, Error, Node, ProposeOptions};
+use madsim::task::JoinHandle;
 use std::future::poll_fn;
 use std::pin::pin;
 use std::sync::Arc;
@@ -26,6 +29,8 @@ use tokio::time::{sleep, timeout};
 const REGISTER: u64 = 997;
 /// The time between two proposals of a burst.
 const INTERVAL: Duration = Duration::from_millis(1);
+/// The number of commands that a batcher gets at once.
+const BURST_COMMANDS: u64 = 5;
 /// The number of table keys that a burst may start at, on each side of the point where `u64` wraps.
 const KEY_RANGE: u64 = 40;
 
@@ -33,6 +38,7 @@ const KEY_RANGE: u64 = 40;
 enum Proposer {
     Node(Box<Node<Register>>),
     Session(Arc<Client<Register>>),
+    Batcher(Batcher<Register>),
 }
 
 /// The way in which the wait for a result is limited.
@@ -48,6 +54,10 @@ impl NodeClient {
     /// Makes `call.count` overlapping proposals, and waits for all of them. Without a session,
     /// every second one goes to another member. Some are abandoned after `call.timeout` ms.
     pub(crate) async fn propose_many(&self, number: u64, call: Call) {
+        if call.kind == CallKind::Pipeline && number % 2 == 1 && !is_exact() {
+            return self.propose_shared(number, call).await;
+        }
+
         let operation = self.trace_call(call);
         let session = self.member(call.at).running().map(|node| Arc::new(node.client()));
         let duration = Duration::from_millis(call.timeout.unwrap_or(0));
@@ -81,12 +91,48 @@ impl NodeClient {
             sleep(INTERVAL).await;
         }
 
-        let mut acknowledged = 0;
-        for task in tasks {
-            acknowledged += u64::from(task.await.expect("the task runs outside the members"));
+        self.trace_response(operation, count_acknowledged(tasks).await);
+    }
+
+    /// Proposes `call.count` bursts through one batcher. As in a session, the commands of a burst
+    /// take turns: awaited, dropped, and with a short timeout.
+    async fn propose_shared(&self, number: u64, call: Call) {
+        let Some(node) = self.member(call.at).running() else { return };
+        let operation = self.trace_call(call);
+        let batcher = node.batcher();
+        let duration = Duration::from_millis(call.timeout.unwrap_or(0));
+        let limits = [Limit::Default, Limit::DropAfter(duration), Limit::Timeout(duration)];
+
+        let propose = |position, limit| {
+            let command_number = number * REPETITIONS_MAX + position;
+            let command = Command::new(self.id(), command_number, REGISTER, Change::Add(1));
+            madsim::task::spawn_local(Proposer::Batcher(batcher.clone()).propose(command, limit))
+        };
+
+        // The first commands open the session, and introduce batches to the cluster.
+        let first = (0..BURST_COMMANDS).map(|position| propose(position, Limit::Default));
+        let mut acknowledged = count_acknowledged(first.collect()).await;
+
+        let mut tasks = Vec::new();
+        let end = (call.count * BURST_COMMANDS).min(REPETITIONS_MAX);
+        for (position, limit) in (BURST_COMMANDS..end).zip(limits.into_iter().cycle()) {
+            if position.is_multiple_of(BURST_COMMANDS) {
+                sleep(INTERVAL).await;
+            }
+            tasks.push(propose(position, limit));
         }
+
+        acknowledged += count_acknowledged(tasks).await;
         self.trace_response(operation, acknowledged);
     }
+}
+
+async fn count_acknowledged(tasks: Vec<JoinHandle<bool>>) -> u64 {
+    let mut acknowledged = 0;
+    for task in tasks {
+        acknowledged += u64::from(task.await.expect("the task runs outside the members"));
+    }
+    acknowledged
 }
 
 impl Proposer {
@@ -95,6 +141,7 @@ impl Proposer {
         let (member, event) = match &self {
             Self::Node(node) => (node.id(), "plain proposals"),
             Self::Session(session) => (session.node().id(), "overlapping commands in sessions"),
+            Self::Batcher(batcher) => (batcher.node().id(), "commands through a batcher"),
         };
 
         let id = command.id();
@@ -110,6 +157,10 @@ impl Proposer {
                     session.propose_within(duration, command).await
                 }
                 (Self::Session(session), _) => session.propose(command).await,
+                (Self::Batcher(batcher), Limit::Timeout(duration)) => {
+                    batcher.propose_within(duration, command).await
+                }
+                (Self::Batcher(batcher), _) => batcher.propose(command).await,
             }
         });
         let result = match limit {

@@ -22,7 +22,8 @@ impl<S: StateMachine> Node<S> {
     /// The first batch in a cluster requires that every member, except learners that are offline,
     /// has confirmed its support for batches. Afterwards, a member without that support is refused.
     ///
-    /// Each command adds one to three bytes for its length. Separate calls never share an entry.
+    /// Each command adds one to three bytes for its length. Separate calls share an entry only
+    /// through a [`batcher`](Self::batcher).
     ///
     /// Dropping the future does not cancel the batch.
     ///

@@ -97,8 +97,12 @@ impl<S: StateMachine> Client<S> {
         output.map(AnyApplied::downcast)
     }
 
+    pub(super) fn has_session(&self) -> bool {
+        self.session.current().is_some()
+    }
+
     /// Proposes `body`, which needs this `version` of the state, under the next sequence number.
-    async fn propose_in_session(
+    pub(super) async fn propose_in_session(
         &self,
         deadline: Deadline,
         body: Body,

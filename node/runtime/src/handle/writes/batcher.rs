@@ -1,0 +1,384 @@
+//! [`Batcher`], through which concurrent callers share log entries.
+
+use super::client::Client;
+use crate::StateMachine;
+use crate::cluster::capabilities::Capability;
+use crate::cluster::error::{Error, Outcome};
+use crate::driver::requests::memory_budget::Reservation;
+use crate::handle::{Deadline, Handle, Node};
+use crate::state::command_list::{CommandListBuilder, VARINT_BYTES_MAX};
+use crate::state::envelope::Body;
+use crate::state::reply::{AnyApplied, Applied};
+use bytes::Bytes;
+use holm_raft_core::bug;
+use holm_raft_core::limit::Limit;
+use std::collections::VecDeque;
+use std::fmt;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+use tokio::sync::oneshot;
+use tokio::time::Instant;
+
+/// The size of a shared entry. A larger one would outlast its callers' timeouts on a thin link.
+const ENTRY_BYTES_MAX: usize = 64 << 10;
+/// A command gets an entry of its own unless this many of its size fit into a shared one.
+const COMMANDS_PER_ENTRY_MIN: usize = 4;
+/// The memory that a waiting command takes besides its own bytes.
+const WAITER_BYTES: usize = 128;
+/// The number of consecutive yields to the scheduler without a new command that close an entry.
+const QUIET_YIELDS: usize = 3;
+/// An entry is closed after this many yields, even if commands keep arriving.
+const YIELDS_MAX: usize = 64;
+/// The time between two attempts to use batches in a cluster that has never had one.
+const NEGOTIATION_PAUSE: Duration = Duration::from_secs(10);
+
+/// Proposes the commands of concurrent callers together, each exactly once. Created by
+/// [`Node::batcher`]. Give a clone to each task, because only clones share entries.
+///
+/// It is a [`Client`] whose callers share log entries, and so the cost of each entry and of the
+/// session. Each caller keeps its own timeout, reply and outcome. A lone caller waits for nobody.
+/// Others wait until the previous shared entry is applied, which adds at most one commit to their
+/// latency. Their bytes count towards [`waiting_bytes_max`](crate::Config::waiting_bytes_max).
+///
+/// The commands of an entry are applied like a [batch](Node::propose_batch). They have the same
+/// index, so **an index does not identify a command**. They follow one call of
+/// [`advance`](StateMachine::advance), and are in one transaction of a database.
+///
+/// A shared entry has at most 64 KiB. A command gets an entry of its own if it exceeds a quarter of
+/// that, or if a member does not support batches. The first overlap of two callers appends an empty
+/// batch if the cluster has had none, and a member without that support is then refused.
+pub struct Batcher<S: StateMachine> {
+    shared: Arc<Shared<S>>,
+}
+
+struct Shared<S: StateMachine> {
+    client: Client<S>,
+    /// The number of calls in progress.
+    callers: AtomicUsize,
+    queue: Mutex<Queue<S::Reply>>,
+}
+
+/// The commands that wait for the next shared entry.
+///
+/// Invariant: `waiters` has the commands numbered `next_number - waiters.len()..next_number`.
+struct Queue<R> {
+    waiters: VecDeque<Waiter<R>>,
+    next_number: u64,
+    /// Whether a task is submitting the waiters.
+    has_task: bool,
+    next_negotiation: Option<Instant>,
+}
+
+struct Waiter<R> {
+    command: Bytes,
+    expires_at: Instant,
+    /// Closed once the caller has stopped waiting.
+    response: oneshot::Sender<Response<R>>,
+    _reservation: Reservation,
+}
+
+/// The result of a command, or `None` if it has had no effect and its caller must propose it alone.
+type Response<R> = Option<Result<Applied<R>, Error>>;
+
+impl<S: StateMachine> Clone for Batcher<S> {
+    fn clone(&self) -> Self {
+        Self { shared: Arc::clone(&self.shared) }
+    }
+}
+
+impl<S: StateMachine> fmt::Debug for Batcher<S> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Batcher").field("node", &self.node().id()).finish_non_exhaustive()
+    }
+}
+
+impl<S: StateMachine> Node<S> {
+    /// Creates a [`Batcher`], which is like a [`client`](Self::client), but faster for many
+    /// concurrent callers, because they share log entries.
+    #[must_use]
+    pub fn batcher(&self) -> Batcher<S> {
+        let queue = Queue {
+            waiters: VecDeque::new(),
+            next_number: 0,
+            has_task: false,
+            next_negotiation: None,
+        };
+        let shared = Shared {
+            client: self.client(),
+            callers: AtomicUsize::new(0),
+            queue: Mutex::new(queue),
+        };
+        Batcher { shared: Arc::new(shared) }
+    }
+}
+
+impl<S: StateMachine> Batcher<S> {
+    /// Returns the member through which this batcher proposes.
+    #[must_use]
+    pub fn node(&self) -> &Node<S> {
+        self.shared.client.node()
+    }
+
+    /// Proposes a command and waits until the batcher's member has applied it. If the future is
+    /// dropped before the command's entry is submitted, the command has no effect. Afterwards it
+    /// may still take effect, at most once.
+    ///
+    /// # Errors
+    /// As for [`Client::propose`]. An error that one command causes reaches only its caller.
+    pub async fn propose(&self, command: S::Command) -> Result<Applied<S::Reply>, Error> {
+        self.propose_until(self.shared.handle().proposal_deadline(None), command).await
+    }
+
+    /// Like [`propose`](Self::propose), with a custom timeout.
+    ///
+    /// # Errors
+    /// As for [`propose`](Self::propose).
+    pub async fn propose_within(
+        &self,
+        timeout: Duration,
+        command: S::Command,
+    ) -> Result<Applied<S::Reply>, Error> {
+        self.propose_until(self.shared.handle().proposal_deadline(Some(timeout)), command).await
+    }
+
+    async fn propose_until(
+        &self,
+        deadline: Deadline,
+        command: S::Command,
+    ) -> Result<Applied<S::Reply>, Error> {
+        let version = S::required_version(&command);
+        let command = self.node().encode(&command)?;
+        self.shared.handle().require_version(version, &deadline).await?;
+
+        let has_company = self.shared.callers.fetch_add(1, Relaxed) > 0;
+        let _call = Call(&self.shared.callers);
+        if has_company
+            && self.shared.may_share(&command)
+            && let Some(result) = self.share(command.clone(), &deadline).await
+        {
+            return result;
+        }
+
+        // The box keeps the future of the usual case small.
+        let alone =
+            self.shared.client.propose_in_session(deadline, Body::Command(command), version);
+        Box::pin(alone).await.map(AnyApplied::downcast)
+    }
+
+    /// Queues a command for a shared entry, and waits for its result.
+    async fn share(&self, command: Bytes, deadline: &Deadline) -> Response<S::Reply> {
+        let budget = &self.shared.handle().command_budget;
+        let Some(reservation) = budget.reserve(command.len() + WAITER_BYTES) else {
+            return Some(Err(Error::Busy { limit: Limit::WaitingBytes.name() }));
+        };
+
+        let (response, mut receiver) = oneshot::channel();
+        let expires_at = deadline.expires_at;
+        let waiter = Waiter { command, expires_at, response, _reservation: reservation };
+        let number = self.shared.enqueue(waiter);
+        if let Some(response) = deadline.run(&mut receiver).await {
+            return response.unwrap_or_else(|_| Some(Err(deadline.unknown())));
+        }
+
+        // Under the lock, the command is either submitted already, or never will be.
+        let queue = self.shared.queue();
+        receiver.close();
+        let is_waiting = number >= queue.next_number - queue.waiters.len() as u64;
+        Some(match receiver.try_recv() {
+            Ok(Some(result)) => result,
+            Err(_) if !is_waiting => Err(deadline.unknown()),
+            Ok(None) | Err(_) => Err(deadline.unavailable()),
+        })
+    }
+}
+
+/// Counts a call for as long as its future exists.
+struct Call<'a>(&'a AtomicUsize);
+
+impl Drop for Call<'_> {
+    fn drop(&mut self) {
+        self.0.fetch_sub(1, Relaxed);
+    }
+}
+
+impl<S: StateMachine> Shared<S> {
+    const fn handle(&self) -> &Handle {
+        &self.client.node().handle
+    }
+
+    fn queue(&self) -> MutexGuard<'_, Queue<S::Reply>> {
+        self.queue.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn entry_bytes_max(&self) -> usize {
+        ENTRY_BYTES_MAX.min(self.handle().settings.command_bytes_max)
+    }
+
+    /// Whether a command can share an entry. One with fields of a later version might fail it.
+    fn may_share(self: &Arc<Self>, command: &Bytes) -> bool {
+        let handle = self.handle();
+        if !handle.system.in_use().includes(Capability::Batches) {
+            self.introduce_batches();
+            return false;
+        }
+
+        (command.len() + VARINT_BYTES_MAX) * COMMANDS_PER_ENTRY_MIN <= self.entry_bytes_max()
+            && !handle.has_later_fields(&Body::Command(command.clone()))
+    }
+
+    /// Proposes the cluster's first batch in the background, since that may wait for any member.
+    fn introduce_batches(self: &Arc<Self>) {
+        let now = Instant::now();
+        let mut queue = self.queue();
+        if queue.next_negotiation.is_some_and(|next| now < next) {
+            return;
+        }
+        queue.next_negotiation = Some(now + NEGOTIATION_PAUSE);
+        drop(queue);
+
+        let client = self.client.clone();
+        tokio::spawn(async move { client.propose_batch(Vec::new()).await.is_ok() });
+    }
+
+    /// Adds a waiter, and returns its number.
+    fn enqueue(self: &Arc<Self>, waiter: Waiter<S::Reply>) -> u64 {
+        let mut queue = self.queue();
+        let number = queue.next_number;
+        queue.next_number += 1;
+        queue.waiters.push_back(waiter);
+
+        let has_task = std::mem::replace(&mut queue.has_task, true);
+        drop(queue);
+        if !has_task {
+            tokio::spawn(Submitter { shared: Arc::clone(self), is_finished: false }.run());
+        }
+        number
+    }
+}
+
+/// The task that submits one shared entry after another, for as long as commands wait.
+struct Submitter<S: StateMachine> {
+    shared: Arc<Shared<S>>,
+    is_finished: bool,
+}
+
+impl<S: StateMachine> Submitter<S> {
+    async fn run(mut self) {
+        loop {
+            self.gather().await;
+            let Some(waiters) = self.take_entry() else { return };
+            self.submit(waiters).await;
+        }
+    }
+
+    /// Lets the callers that are ready to run add their commands.
+    async fn gather(&self) {
+        let mut previous = None;
+        let mut quiet_yields = 0;
+        for _ in 0..YIELDS_MAX {
+            let count = Some(self.shared.queue().next_number);
+            quiet_yields = if count == previous { quiet_yields + 1 } else { 0 };
+            if quiet_yields == QUIET_YIELDS {
+                return;
+            }
+
+            previous = count;
+            tokio::task::yield_now().await;
+        }
+    }
+
+    /// Takes the waiters of the next entry. Without any, ends the task.
+    fn take_entry(&mut self) -> Option<Vec<Waiter<S::Reply>>> {
+        let mut free_bytes = self.shared.entry_bytes_max();
+        let mut queue = self.shared.queue();
+
+        let mut waiters = Vec::with_capacity(queue.waiters.len());
+        let size = |waiter: &Waiter<_>| waiter.command.len() + VARINT_BYTES_MAX;
+        while let Some(waiter) = queue.waiters.pop_front_if(|next| size(next) <= free_bytes) {
+            #[allow(unused_mut, reason = "an injected bug modifies it")]
+            let mut is_cancelled = waiter.response.is_closed();
+            bug!(CancelledCommandShared => is_cancelled = false);
+            if !is_cancelled {
+                free_bytes -= size(&waiter);
+                waiters.push(waiter);
+            }
+        }
+
+        self.is_finished = waiters.is_empty();
+        queue.has_task = !self.is_finished;
+        Some(waiters).filter(|_| !self.is_finished)
+    }
+
+    /// Proposes one entry, and responds to its callers.
+    async fn submit(&self, waiters: Vec<Waiter<S::Reply>>) {
+        let mut list = CommandListBuilder::default();
+        let mut expires_at = Instant::now();
+        let mut callers = Vec::with_capacity(waiters.len());
+        for waiter in waiters {
+            list.push(&waiter.command);
+            expires_at = expires_at.max(waiter.expires_at);
+            callers.push(waiter.response);
+        }
+
+        // The entry is retried for as long as any of its callers waits.
+        let deadline = Deadline::new(expires_at.saturating_duration_since(Instant::now()));
+        let result = tokio::select! {
+            biased;
+            result = self.propose(Body::Batch(list.finish()), deadline) => result,
+            () = all_closed(&mut callers) => return,
+        };
+
+        // Sending fails only if a caller has stopped waiting.
+        match result {
+            #[allow(unused_mut, reason = "an injected bug modifies it")]
+            Some(Ok(Applied { reply: mut replies, index })) => {
+                bug!(SharedRepliesReversed => replies.reverse());
+                for (caller, reply) in callers.into_iter().zip(replies) {
+                    _ = caller.send(Some(Ok(Applied { reply, index })));
+                }
+            }
+            failure => {
+                let error = failure.and_then(Result::err);
+                for caller in callers {
+                    _ = caller.send(error.clone().map(Err));
+                }
+            }
+        }
+    }
+
+    /// Proposes a batch. Callers that are alone can each tell whether a timeout had no effect, and
+    /// one's error, such as a full store, spares the others.
+    async fn propose(&self, batch: Body, deadline: Deadline) -> Response<Vec<S::Reply>> {
+        let client = &self.shared.client;
+        if !client.has_session() || self.shared.handle().status.borrow().leader.is_none() {
+            return None;
+        }
+
+        match client.propose_in_session(deadline, batch, 0).await {
+            Err(error) if error.outcome() == Outcome::NoEffect => None,
+            result => Some(result.map(AnyApplied::downcast)),
+        }
+    }
+}
+
+impl<S: StateMachine> Drop for Submitter<S> {
+    /// Releases the waiters if the task's runtime has ended, since they may run on another one.
+    fn drop(&mut self) {
+        if self.is_finished {
+            return;
+        }
+
+        let mut queue = self.shared.queue();
+        queue.has_task = false;
+        for waiter in queue.waiters.drain(..) {
+            _ = waiter.response.send(None);
+        }
+    }
+}
+
+async fn all_closed<T>(senders: &mut [oneshot::Sender<T>]) {
+    for sender in senders {
+        sender.closed().await;
+    }
+}
