@@ -113,11 +113,6 @@ impl StateMachine for Ledger {
         }
     }
 
-    /// Commands and reads are quick, so they need no blocking thread.
-    fn may_block(&self, _: holm::Position) -> bool {
-        false
-    }
-
     fn snapshot(&self) -> Statement {
         Statement::of(&self.accounts)
     }

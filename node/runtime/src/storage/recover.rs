@@ -509,9 +509,17 @@ impl Survivor {
             storage => Self::from_intact(config, storage?)?,
         };
 
+        let files = MemberFiles::load(&*env.disk, survivor.me)?;
+        if !survivor.state.has_base() && files.has_other_initial_state() {
+            let problem = "the cluster began with another initial state than this member, which has \
+                           not fetched a copy yet; recover from another member, or delete the file \
+                           `initial-state` and run the cluster's first build";
+            return Err(OpenError::State(problem.into()));
+        }
+
         // The other members may run a build with another initial state. A base of a later
         // version would skip the upgrades in the log.
-        if let Some(initial) = MemberFiles::load(&*env.disk, survivor.me)?.initial_state
+        if let Some(initial) = files.initial_state
             && initial.contents.version == 0
         {
             survivor.state.set_missing_base(initial.snapshot);

@@ -14,7 +14,8 @@ use crate::common::random::Random;
 use crate::node_sim::checkers::log_time;
 use crate::node_sim::context::conditions::{is_witness, uses_store};
 use crate::node_sim::context::findings::{count_event, ensure, report};
-use crate::node_sim::context::{cluster, configurations};
+use crate::node_sim::context::state_faults::StateFaults;
+use crate::node_sim::context::{RunState, cluster, configurations};
 use crate::node_sim::world::any_node::{AnyNode, with_node};
 use crate::node_sim::world::calls;
 use crate::node_sim::world::database::Files;
@@ -22,7 +23,9 @@ use crate::node_sim::world::member::Member;
 use crate::node_sim::world::single_member::{WallClock, restore_env};
 use bytes::Bytes;
 use holm_raft_core::EntryId;
-use holm_runtime::{Config, Environment, RecoverError, Recovery, RecoverySummary, StateProblem};
+use holm_runtime::{
+    Config, Environment, OpenError, RecoverError, Recovery, RecoverySummary, StateProblem,
+};
 use holm_wal::{Disk, Error, Options, Salvage, SimDisk, Snapshots, Wal};
 use std::sync::Arc;
 use std::time::Duration;
@@ -139,6 +142,12 @@ async fn recover(mut survivor: Survivor, random: &mut Random) -> Result<(), Fail
         // The member has not joined yet, has been removed, or is a quorum by itself.
         Err(RecoverError::Empty { .. } | RecoverError::NoSuchMember { .. }) => return Ok(()),
         Err(RecoverError::Quorum { voters, .. }) if voters.0 == kept => return Ok(()),
+        // The member has only entries, and not the state to which they apply.
+        Err(RecoverError::Open(OpenError::State(_)))
+            if StateFaults::with(|faults| faults.edited.contains(&config().node)) =>
+        {
+            return Ok(());
+        }
         Err(RecoverError::Open(_)) if Excuse::Irreparable.applies_if(may_be_irreparable) => {
             return Ok(());
         }

@@ -83,9 +83,13 @@ impl EpochStart {
         Self { base, base_rest: None, commands }
     }
 
+    pub(crate) const fn has_base(&self) -> bool {
+        !self.base.data.is_empty()
+    }
+
     /// Makes the encoded `initial` state the base, unless there is one.
     pub(crate) fn set_missing_base(&mut self, initial: Bytes) {
-        if self.base.data.is_empty() {
+        if !self.has_base() {
             self.base.data = initial;
         }
     }
