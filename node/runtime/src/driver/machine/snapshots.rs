@@ -56,6 +56,8 @@ pub(crate) struct SnapshotManager {
     files: Snapshots,
     /// The newest durable snapshot.
     newest: Option<Snapshot>,
+    /// The last indexes of the two latest snapshots that were received, whether or not installed.
+    received_indexes: [u64; 2],
     /// The last index of the newest corrupt snapshot.
     corrupt_index: Option<Index>,
     /// Whether a job is verifying a snapshot that was sent. At most one such job runs at a time.
@@ -168,6 +170,7 @@ impl SnapshotManager {
         Self {
             files,
             newest,
+            received_indexes: [0; 2],
             corrupt_index,
             is_verifying: false,
             save_state: SaveState::Idle,
@@ -214,6 +217,13 @@ impl SnapshotManager {
     /// The last index of the newest durable snapshot, or 0 if there is none.
     pub(crate) fn index(&self) -> u64 {
         self.newest.as_ref().map_or(0, |snapshot| snapshot.meta.last.index.0)
+    }
+
+    /// Like [`index`](Self::index), but includes a received snapshot that the log has overtaken,
+    /// once `applied` has reached it. It is never installed, but a restart loads it.
+    pub(crate) fn index_on_disk(&self, applied: u64) -> u64 {
+        let reached = self.received_indexes.into_iter().filter(|index| *index <= applied);
+        reached.fold(self.index(), u64::max)
     }
 
     /// Returns the chunk at `offset` of the `requested` snapshot for the follower `to`. If that
@@ -686,6 +696,9 @@ impl SnapshotManager {
                 let on_done = cx.disk_callback(DiskEvent::ChunksStored);
                 cx.env.disk.run(self.files.finish_job(snapshot.last), on_done);
                 return Ok(());
+            }
+            if stored == Some(snapshot.length) {
+                self.received_indexes = [self.received_indexes[1], snapshot.last.index.0];
             }
             cx.raft.step(Input::Stored { snapshot, stored });
         }

@@ -43,6 +43,8 @@ pub(crate) struct SplitDetector {
     reports: BTreeMap<NodeId, Report>,
     /// The recent query to each address.
     queries: BTreeMap<String, Query>,
+    /// Earlier queries that are still in flight. Their timeouts limit their number.
+    slow_queries: Vec<Query>,
     /// The number of failed handshakes at the previous update.
     refusals: u64,
     /// The time until which the latest failed handshake counts as recent.
@@ -115,7 +117,8 @@ impl SplitDetector {
             }
         }
 
-        let responses: Vec<_> = self.queries.values_mut().filter_map(Query::poll).collect();
+        let queries = self.queries.values_mut().chain(&mut self.slow_queries);
+        let responses: Vec<_> = queries.filter_map(Query::poll).collect();
         for response in responses {
             if let Some(JoinResponse::Description(cluster)) = decode(&response.answer) {
                 self.record(cx, response.by.node, cluster);
@@ -185,9 +188,10 @@ impl SplitDetector {
     }
 
     fn expire(&mut self, now: u64) {
-        self.queries.retain(|_, query| {
-            query.in_flight.is_some() || now < query.sent_at_ms + QUERY_INTERVAL_MS
-        });
+        // A query to a machine that was off waits for its timeout, and must not delay the next one.
+        let is_old = |_: &String, query: &mut Query| now >= query.sent_at_ms + QUERY_INTERVAL_MS;
+        self.slow_queries.extend(self.queries.extract_if(.., is_old).map(|(_, query)| query));
+        self.slow_queries.retain(|query| query.in_flight.is_some());
 
         bug!(SplitAlarmNeverEnds => return);
         self.reports.retain(|_, report| now < report.heard_at_ms + EXPIRY_MS);
