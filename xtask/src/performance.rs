@@ -15,7 +15,7 @@ type Result<T> = std::result::Result<T, Box<dyn std::error::Error>>;
 const RELEASE: &str = "52e591b";
 const SPEED: &str = "--parts speed --rounds 15 --millis 500";
 /// The names of the files of results, each with the arguments that it adds to `SPEED`.
-const SPEED_RUNS: [(&str, &str); 4] = [
+const SPEED_RUNS: [(&str, &str); 5] = [
     (
         "defaults",
         "--embedder-defaults --work put,read --clients 1,64,256 \
@@ -24,8 +24,12 @@ const SPEED_RUNS: [(&str, &str); 4] = [
     (
         "retries",
         "--embedder-defaults --work put --clients 1,256 \
-         --subjects holm,holm,holm-session,holm-keyed,holm-non-blocking,holm-batcher,\
-         openraft,openraft-batcher",
+         --subjects holm,holm,holm-session,holm-keyed,holm-non-blocking",
+    ),
+    (
+        "shared",
+        "--embedder-defaults --work put --clients 1,256 \
+         --subjects holm-batcher,holm-batcher,holm,openraft-batcher",
     ),
     (
         "single-thread",

@@ -291,6 +291,7 @@ impl Schedule for Plan {
         "older_builds",
         "faults_during_formation",
         "varied_timeouts",
+        "batchers",
         "retry_period",
         "call_fault",
         "relays_lose",

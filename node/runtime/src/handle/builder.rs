@@ -387,6 +387,7 @@ impl StartOptions {
         let watches_max = limit::value(Limit::Watches, self.watches_max);
         let shared = Shared {
             machine: self.machine,
+            runtime: tokio::runtime::Handle::current(),
             links,
             listens_until: founder_delay.map(|delay| Instant::now() + delay),
             status,

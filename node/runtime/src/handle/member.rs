@@ -51,6 +51,8 @@ pub struct Handle {
 #[cfg_attr(test, derive(Clone))]
 pub struct Shared {
     pub(super) machine: MachineType,
+    /// The runtime on which the member was opened.
+    pub(super) runtime: tokio::runtime::Handle,
     /// The end of the period in which a sole founder listens for an existing cluster.
     pub(super) listens_until: Option<Instant>,
     pub(super) status: watch::Receiver<Status>,

@@ -128,6 +128,8 @@ impl Plan {
         self.settings.faults_during_formation = random.one_in(8);
         self.settings.varied_timeouts = random.one_in(2);
 
+        self.settings.batchers = Random::new(self.settings.seed, streams::BATCHERS).one_in(3);
+
         self.add_random_features(random);
         self.settings.faults_during_formation |= self.has_action("restore");
         self.add_overlapping_faults(random);

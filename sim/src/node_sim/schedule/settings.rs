@@ -38,6 +38,8 @@ settings! {
     faults_during_formation: bool = false;
     /// Whether clients choose a timeout for each read and write.
     varied_timeouts: bool = false;
+    /// Whether `pipeline` proposes bursts through a batcher.
+    batchers: bool = false;
     /// The number of events that the outbox holds.
     outbox_capacity: u64 = 8, Plain in 1..=100_000;
     /// Whether a full outbox rejects new events, instead of dropping the oldest.

@@ -11,7 +11,7 @@
 
 use super::clients::{NodeClient, check_error, timed, tolerate};
 use crate::node_sim::checkers::outcomes::{is_applied, track};
-use crate::node_sim::context::conditions::is_exact;
+use crate::node_sim::context::conditions::setting;
 use crate::node_sim::context::findings::{count_event, ensure};
 use crate::node_sim::schedule::call::{Call, CallKind, REPETITIONS_MAX};
 use crate::node_sim::world::member::{Member, configured};
@@ -54,7 +54,7 @@ impl NodeClient {
     /// Makes `call.count` overlapping proposals, and waits for all of them. Without a session,
     /// every second one goes to another member. Some are abandoned after `call.timeout` ms.
     pub(crate) async fn propose_many(&self, number: u64, call: Call) {
-        if call.kind == CallKind::Pipeline && number % 2 == 1 && !is_exact() {
+        if call.kind == CallKind::Pipeline && setting(|settings| settings.batchers) {
             return self.propose_shared(number, call).await;
         }
 

@@ -38,8 +38,8 @@ const NEGOTIATION_PAUSE: Duration = Duration::from_secs(10);
 ///
 /// It is a [`Client`] whose callers share log entries, and so the cost of each entry and of the
 /// session. Each caller keeps its own timeout, reply and outcome. A lone caller waits for nobody.
-/// Others wait until the previous shared entry is applied, which adds at most one commit to their
-/// latency. Their bytes count towards [`waiting_bytes_max`](crate::Config::waiting_bytes_max).
+/// Others wait until the previous shared entry is applied, and then all go into the next entries.
+/// That adds at most one commit to their latency. Their bytes count towards [`waiting_bytes_max`](crate::Config::waiting_bytes_max).
 ///
 /// The commands of an entry are applied like a [batch](Node::propose_batch). They have the same
 /// index, so **an index does not identify a command**. They follow one call of
@@ -125,7 +125,8 @@ impl<S: StateMachine> Batcher<S> {
     /// may still take effect, at most once.
     ///
     /// # Errors
-    /// As for [`Client::propose`]. An error that one command causes reaches only its caller.
+    /// As for [`Client::propose`]. An error that one command causes reaches only its caller,
+    /// except for [`Error::ReplyLost`], because a session keeps the replies of an entry together.
     pub async fn propose(&self, command: S::Command) -> Result<Applied<S::Reply>, Error> {
         self.propose_until(self.shared.handle().proposal_deadline(None), command).await
     }
@@ -174,10 +175,14 @@ impl<S: StateMachine> Batcher<S> {
         };
 
         let (response, mut receiver) = oneshot::channel();
-        let expires_at = deadline.expires_at;
+        let expires_at = deadline.extended_for(ENTRY_BYTES_MAX);
         let waiter = Waiter { command, expires_at, response, _reservation: reservation };
         let number = self.shared.enqueue(waiter);
-        if let Some(response) = deadline.run(&mut receiver).await {
+
+        // On a thin link, the default timeout allows for the size of the whole entry.
+        let is_transmitting = || self.shared.handle().report.read().timeouts.is_transmitting;
+        let response = deadline.run_extended(&mut receiver, expires_at, is_transmitting).await;
+        if let Some(response) = response {
             return response.unwrap_or_else(|_| Some(Err(deadline.unknown())));
         }
 
@@ -238,7 +243,7 @@ impl<S: StateMachine> Shared<S> {
         drop(queue);
 
         let client = self.client.clone();
-        tokio::spawn(async move { client.propose_batch(Vec::new()).await.is_ok() });
+        self.handle().runtime.spawn(async move { client.propose_batch(Vec::new()).await.is_ok() });
     }
 
     /// Adds a waiter, and returns its number.
@@ -251,13 +256,15 @@ impl<S: StateMachine> Shared<S> {
         let has_task = std::mem::replace(&mut queue.has_task, true);
         drop(queue);
         if !has_task {
-            tokio::spawn(Submitter { shared: Arc::clone(self), is_finished: false }.run());
+            // A caller's own runtime may stand still once that caller has its reply.
+            let submitter = Submitter { shared: Arc::clone(self), is_finished: false };
+            self.handle().runtime.spawn(submitter.run());
         }
         number
     }
 }
 
-/// The task that submits one shared entry after another, for as long as commands wait.
+/// The task that submits shared entries, for as long as commands wait.
 struct Submitter<S: StateMachine> {
     shared: Arc<Shared<S>>,
     is_finished: bool,
@@ -267,8 +274,15 @@ impl<S: StateMachine> Submitter<S> {
     async fn run(mut self) {
         loop {
             self.gather().await;
-            let Some(waiters) = self.take_entry() else { return };
-            self.submit(waiters).await;
+            let mut entries = self.take_entries();
+            let Some(last) = entries.pop() else { return };
+
+            // Waiting would not make a full entry any larger.
+            for full in entries {
+                let shared = Arc::clone(&self.shared);
+                tokio::spawn(async move { shared.submit(full).await });
+            }
+            self.shared.submit(last).await;
         }
     }
 
@@ -288,28 +302,37 @@ impl<S: StateMachine> Submitter<S> {
         }
     }
 
-    /// Takes the waiters of the next entry. Without any, ends the task.
-    fn take_entry(&mut self) -> Option<Vec<Waiter<S::Reply>>> {
-        let mut free_bytes = self.shared.entry_bytes_max();
-        let mut queue = self.shared.queue();
+    /// Takes all waiters, divided into entries. Without any, ends the task.
+    fn take_entries(&mut self) -> Vec<Vec<Waiter<S::Reply>>> {
+        let mut entries = Vec::new();
+        let mut free_bytes = 0;
 
-        let mut waiters = Vec::with_capacity(queue.waiters.len());
-        let size = |waiter: &Waiter<_>| waiter.command.len() + VARINT_BYTES_MAX;
-        while let Some(waiter) = queue.waiters.pop_front_if(|next| size(next) <= free_bytes) {
-            #[allow(unused_mut, reason = "an injected bug modifies it")]
-            let mut is_cancelled = waiter.response.is_closed();
-            bug!(CancelledCommandShared => is_cancelled = false);
-            if !is_cancelled {
-                free_bytes -= size(&waiter);
-                waiters.push(waiter);
+        let mut queue = self.shared.queue();
+        for waiter in queue.waiters.drain(..).filter(Waiter::is_waiting) {
+            let bytes = waiter.command.len() + VARINT_BYTES_MAX;
+            if bytes > free_bytes {
+                entries.push(Vec::new());
+                free_bytes = self.shared.entry_bytes_max();
             }
+
+            free_bytes -= bytes;
+            entries.last_mut().expect("an entry is open").push(waiter);
         }
 
-        self.is_finished = waiters.is_empty();
+        self.is_finished = entries.is_empty();
         queue.has_task = !self.is_finished;
-        Some(waiters).filter(|_| !self.is_finished)
+        entries
     }
+}
 
+impl<R> Waiter<R> {
+    fn is_waiting(&self) -> bool {
+        bug!(CancelledCommandShared => return true);
+        !self.response.is_closed()
+    }
+}
+
+impl<S: StateMachine> Shared<S> {
     /// Proposes one entry, and responds to its callers.
     async fn submit(&self, waiters: Vec<Waiter<S::Reply>>) {
         let mut list = CommandListBuilder::default();
@@ -350,8 +373,8 @@ impl<S: StateMachine> Submitter<S> {
     /// Proposes a batch. Callers that are alone can each tell whether a timeout had no effect, and
     /// one's error, such as a full store, spares the others.
     async fn propose(&self, batch: Body, deadline: Deadline) -> Response<Vec<S::Reply>> {
-        let client = &self.shared.client;
-        if !client.has_session() || self.shared.handle().status.borrow().leader.is_none() {
+        let client = &self.client;
+        if !client.has_session() || self.handle().status.borrow().leader.is_none() {
             return None;
         }
 
@@ -363,7 +386,7 @@ impl<S: StateMachine> Submitter<S> {
 }
 
 impl<S: StateMachine> Drop for Submitter<S> {
-    /// Releases the waiters if the task's runtime has ended, since they may run on another one.
+    /// Releases the waiters if the member's runtime has ended, since they may run on another one.
     fn drop(&mut self) {
         if self.is_finished {
             return;
