@@ -39,7 +39,8 @@ const NEGOTIATION_PAUSE: Duration = Duration::from_secs(10);
 /// It is a [`Client`] whose callers share log entries, and so the cost of each entry and of the
 /// session. Each caller keeps its own timeout, reply and outcome. A lone caller waits for nobody.
 /// Others wait until the previous shared entry is applied, and then all go into the next entries.
-/// That adds at most one commit to their latency. Their bytes count towards [`waiting_bytes_max`](crate::Config::waiting_bytes_max).
+/// That adds at most one commit to their latency. Their bytes count towards
+/// [`waiting_bytes_max`](crate::Config::waiting_bytes_max).
 ///
 /// The commands of an entry are applied like a [batch](Node::propose_batch). They have the same
 /// index, so **an index does not identify a command**. They follow one call of
@@ -182,8 +183,14 @@ impl<S: StateMachine> Batcher<S> {
         // On a thin link, the default timeout allows for the size of the whole entry.
         let is_transmitting = || self.shared.handle().report.read().timeouts.is_transmitting;
         let response = deadline.run_extended(&mut receiver, expires_at, is_transmitting).await;
-        if let Some(response) = response {
-            return response.unwrap_or_else(|_| Some(Err(deadline.unknown())));
+        match response {
+            // Sent without time to wait for it, the command would get an unknown outcome.
+            Some(Ok(None)) if deadline.remaining().is_zero() => {
+                return Some(Err(deadline.unavailable()));
+            }
+            Some(Ok(response)) => return response,
+            Some(Err(_)) => return Some(Err(deadline.unknown())),
+            None => {}
         }
 
         // Under the lock, the command is either submitted already, or never will be.
