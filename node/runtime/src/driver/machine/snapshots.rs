@@ -56,8 +56,9 @@ pub(crate) struct SnapshotManager {
     files: Snapshots,
     /// The newest durable snapshot.
     newest: Option<Snapshot>,
-    /// The last indexes of the two latest snapshots that were received, whether or not installed.
-    received_indexes: [u64; 2],
+    /// The last indexes of the snapshots that were received, whether or not installed. Each receipt
+    /// removes those that `newest` has reached.
+    received_indexes: Vec<u64>,
     /// The last index of the newest corrupt snapshot.
     corrupt_index: Option<Index>,
     /// Whether a job is verifying a snapshot that was sent. At most one such job runs at a time.
@@ -170,7 +171,7 @@ impl SnapshotManager {
         Self {
             files,
             newest,
-            received_indexes: [0; 2],
+            received_indexes: Vec::new(),
             corrupt_index,
             is_verifying: false,
             save_state: SaveState::Idle,
@@ -222,7 +223,7 @@ impl SnapshotManager {
     /// Like [`index`](Self::index), but includes a received snapshot that the log has overtaken,
     /// once `applied` has reached it. It is never installed, but a restart loads it.
     pub(crate) fn index_on_disk(&self, applied: u64) -> u64 {
-        let reached = self.received_indexes.into_iter().filter(|index| *index <= applied);
+        let reached = self.received_indexes.iter().copied().filter(|index| *index <= applied);
         reached.fold(self.index(), u64::max)
     }
 
@@ -698,7 +699,9 @@ impl SnapshotManager {
                 return Ok(());
             }
             if stored == Some(snapshot.length) {
-                self.received_indexes = [self.received_indexes[1], snapshot.last.index.0];
+                let installed = self.index();
+                self.received_indexes.retain(|index| *index > installed);
+                self.received_indexes.push(snapshot.last.index.0);
             }
             cx.raft.step(Input::Stored { snapshot, stored });
         }
