@@ -15,6 +15,20 @@ pub(crate) struct Identity {
     pub(crate) is_established: bool,
 }
 
+impl Identity {
+    /// Whether the stored log may be applied to the initial state with `hash`.
+    ///
+    /// Until a member is established, `UNHASHABLE` means that a peer has another initial state,
+    /// which may have become the cluster's.
+    pub(crate) fn accepts_initial(&self, hash: u64) -> bool {
+        match self.initial {
+            Some(Contents::UNHASHABLE) => self.is_established,
+            Some(initial) => initial.hash == hash,
+            None => true,
+        }
+    }
+}
+
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct MachineName {
     pub(crate) name: String,
@@ -102,6 +116,20 @@ impl Contents {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn log_does_not_apply_to_a_disputed_initial_state() {
+        let accepts = |initial| {
+            [false, true].map(|is_established| {
+                Identity { initial, is_established, ..Identity::default() }.accepts_initial(7)
+            })
+        };
+        let hashed = |hash| Some(Contents { hash, size: 1, version: 0 });
+        assert_eq!(accepts(hashed(7)), [true, true]);
+        assert_eq!(accepts(hashed(8)), [false, false]);
+        assert_eq!(accepts(Some(Contents::UNHASHABLE)), [false, true]);
+        assert_eq!(accepts(None), [true, true]);
+    }
 
     #[test]
     fn missing_name_matches_all_but_the_store() {

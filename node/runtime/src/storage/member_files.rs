@@ -10,7 +10,7 @@ use super::promise::PromiseRecord;
 use super::staged_files::{self, Progress};
 use super::{capabilities, identity, initial_version, joined, known_cluster, record_file, witness};
 use crate::compat::releases::AgedConfirmation;
-use crate::messages::identity::{Contents, Identity};
+use crate::messages::identity::Identity;
 use crate::messages::origin::{Fingerprint, Origin};
 use crate::state::system::Isolation;
 use crate::state::system::expired_tokens::ExpiredTokens;
@@ -88,12 +88,10 @@ impl MemberFiles {
         })
     }
 
-    /// Whether the stored initial state is known not to be the one that the log applies to.
+    /// Whether the member has recorded that the log may not apply to its stored initial state.
     pub(crate) fn has_other_initial_state(&self) -> bool {
-        let recorded = self.identity.as_ref().and_then(|identity| identity.initial);
-        let known = recorded.filter(|initial| *initial != Contents::UNHASHABLE);
-        let stored = self.initial_state.as_ref();
-        known.zip(stored).is_some_and(|(known, stored)| known.hash != stored.contents.hash)
+        let files = self.identity.as_ref().zip(self.initial_state.as_ref());
+        files.is_some_and(|(identity, stored)| !identity.accepts_initial(stored.contents.hash))
     }
 
     /// Returns the Raft core's metadata, of which each part has a file of its own.

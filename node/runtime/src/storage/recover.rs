@@ -511,9 +511,10 @@ impl Survivor {
 
         let files = MemberFiles::load(&*env.disk, survivor.me)?;
         if !survivor.state.has_base() && files.has_other_initial_state() {
-            let problem = "the cluster began with another initial state than this member, which has \
-                           not fetched a copy yet; recover from another member, or delete the file \
-                           `initial-state` and run the cluster's first build";
+            let problem = "a peer began with another initial state than this member, which has no \
+                           copy of the cluster's state yet; recover from another member, or delete \
+                           the file `initial-state`, recover again, and start the cluster's first \
+                           build";
             return Err(OpenError::State(problem.into()));
         }
 

@@ -11,7 +11,7 @@ pub use summary::EntrySummary;
 
 use super::backup::{Backup, BackupWriter};
 use crate::config::environment::Environment;
-use crate::messages::identity::{Contents, MachineName};
+use crate::messages::identity::MachineName;
 use crate::state::envelope::Envelope;
 use crate::state::replica::frozen::{Encoded, uncompressed_bytes};
 use crate::state::replica::{Replica, ReplicaError};
@@ -264,10 +264,7 @@ impl<S: StateMachine> Replay<S> {
             hash = stored.contents.hash;
         }
 
-        // A member that has yet to learn the cluster's initial state records it as unhashable.
-        let Some(identity) = &log.identity else { return Ok(()) };
-        let is_unknown = identity.initial == Some(Contents::UNHASHABLE) && identity.is_established;
-        if is_unknown || identity.initial.is_none_or(|initial| initial.hash == hash) {
+        if log.identity.as_ref().is_none_or(|identity| identity.accepts_initial(hash)) {
             return Ok(());
         }
         let problem = "the log begins with another initial state than the given one, and the member \
