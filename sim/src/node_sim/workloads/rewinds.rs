@@ -14,7 +14,7 @@ use crate::common::random::Random;
 use crate::node_sim::checkers::{log_time, outcomes};
 use crate::node_sim::context::RunState;
 use crate::node_sim::context::conditions::{uses_databases, uses_store};
-use crate::node_sim::context::findings::{count_event, report};
+use crate::node_sim::context::findings::{Findings, count_event, report};
 use crate::node_sim::schedule::streams;
 use crate::node_sim::world::member::{Member, configured};
 use crate::node_sim::world::register::Register;
@@ -37,7 +37,7 @@ struct Directory {
     /// The state with which the member's program opens.
     initial: Register,
     is_corrupt: bool,
-    /// The highest index that was committed at the time of the copy.
+    /// The highest index that was committed at the time of the copy, even if nobody had applied it.
     committed: u64,
     /// Whether the member had a snapshot, or was up to date in a healthy cluster.
     has_history: bool,
@@ -70,7 +70,7 @@ impl Directory {
             files: survivor.files.clone(),
             initial: survivor.database.copy().open(),
             is_corrupt: survivor.is_corrupt,
-            committed: log_time::last_index(),
+            committed: Findings::with(|findings| findings.commit).max(log_time::last_index()),
             has_history: survivor.files.iter().any(|(name, _)| is_snapshot(name)),
             has_installed: Installers::with(|Installers(members)| members.contains(&member)),
         }
