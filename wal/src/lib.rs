@@ -37,6 +37,8 @@
 //! [`Wal::append`] writes a batch without blocking, and [`Wal::sync`] makes all appended batches
 //! durable. A program that must not block on the disk calls [`Wal::begin_sync`] instead, runs the
 //! returned job on one of the [`Disk`]'s threads, and passes the result to [`Wal::finish_sync`].
+//! [`SharedWal`] lets many threads append durably, and share their syncs.
+//!
 //! [`Snapshots`] stores snapshot files on the same disk. The types of entries and snapshots are
 //! re-exported, so this crate is the only dependency that you need.
 //!
@@ -103,12 +105,15 @@ mod disk;
 mod error;
 #[cfg(any(test, feature = "fuzzing"))]
 mod fuzzing;
+#[cfg_attr(not(feature = "floors"), allow(unreachable_pub))]
+mod group_commit;
 mod log;
 #[cfg_attr(not(feature = "mutations"), allow(unreachable_pub))]
 mod mutation;
 #[cfg(not(target_family = "wasm"))]
 mod reader;
 mod recovery;
+mod shared;
 mod snapshot;
 
 pub use bytes::Bytes;
@@ -133,6 +138,9 @@ pub use fuzzing::{
     fuzz_recovery, random_bytes,
     real::fuzz_real_files,
 };
+#[cfg(feature = "floors")]
+#[doc(hidden)]
+pub use group_commit::GroupCommit;
 pub use holm_raft_core::{
     Chunk, Configuration, ConfigurationError, Entry, EntryId, EntryKind, HardState, Incarnation,
     Index, LogStart, LogTime, Member, MemberId, MemberRole, NodeId, Partial, SnapshotId,
@@ -152,6 +160,7 @@ pub use recovery::inspect::{Depth, Verdict, inspect};
 pub use recovery::repair::{Proof, Repair};
 pub use recovery::salvage::Salvage;
 pub use recovery::{Recovered, TornTail};
+pub use shared::SharedWal;
 pub use snapshot::{Snapshot, Snapshots};
 
 /// Compiles and runs the README's example as a doctest.

@@ -60,8 +60,10 @@ pub struct Options {
 /// [`begin_sync`](Self::begin_sync) and [`finish_sync`](Self::finish_sync), has returned that
 /// number or a higher one. One sync covers all earlier writes (group commit).
 ///
-/// The log has a single writer. An append blocks on the disk only if segments fill up faster than
-/// the background job preallocates new files, which [`reserve_job`](Self::reserve_job) avoids.
+/// The log has a single writer; for several threads, use [`SharedWal`](crate::SharedWal). An append
+/// blocks on the disk only if segments fill up faster than the background job preallocates new
+/// files, which [`reserve_job`](Self::reserve_job) avoids.
+///
 /// After a failed write or sync the log is *poisoned*, and rejects all writes until it is reopened.
 /// A full disk does not poison the log.
 pub struct Wal {

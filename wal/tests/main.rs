@@ -14,6 +14,7 @@ mod processes;
 mod real;
 mod receive;
 mod repair;
+mod shared;
 mod snapshots;
 mod space;
 mod standalone;
