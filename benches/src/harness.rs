@@ -78,6 +78,13 @@ impl Harness {
         for (position, (name, _)) in subjects.into_iter().enumerate() {
             csv::record(case, name, unit, &rates[position]);
 
+            // A ratio within one round cancels slow changes in the machine's speed.
+            if position > 0 {
+                let pairs = rates[0].iter().zip(&rates[position]);
+                let ratios: Vec<_> = pairs.map(|(first, rate)| first / rate).collect();
+                csv::record(case, name, "ratio", &ratios);
+            }
+
             let summary = Summary::of(rates[position].clone()).expect("all subjects have run");
             let ratio = first.median / summary.median;
             println!("  {name:<32}{summary}  {first_name} is {ratio:.2} of this");

@@ -8,6 +8,7 @@ pub mod disk;
 pub mod harness;
 pub mod plot;
 pub mod records;
+pub mod writers;
 
 use std::path::{Path, PathBuf};
 

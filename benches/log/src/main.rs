@@ -2,8 +2,8 @@
 //! map. `benches/README.md` describes the method.
 #![forbid(unsafe_code)]
 
+mod appender;
 mod arguments;
-mod group_commit;
 mod measure;
 mod report;
 

@@ -1,9 +1,9 @@
 //! Measures one case in short rounds. In each round, all subjects append the same number of records
 //! in turn, so that a change in the disk's speed affects them alike.
 
-use crate::group_commit;
+use crate::appender::Appender;
 use holm_benches::records::Records;
-use holm_benches::{Result, to_f64};
+use holm_benches::{Result, to_f64, writers};
 use holm_log_benches::HEADER_BYTES;
 use holm_log_benches::subjects::Subject;
 use std::fmt;
@@ -53,8 +53,9 @@ pub(crate) struct Measurement {
 pub(crate) struct Round {
     pub(crate) records: f64,
     elapsed: Duration,
-    /// The duration of each sync, including its write.
-    pub(crate) syncs: Vec<Duration>,
+    pub(crate) sync_count: usize,
+    /// For each batch, the time from the start of its write to the end of its sync.
+    pub(crate) latencies: Vec<Duration>,
 }
 
 impl Round {
@@ -106,11 +107,11 @@ fn records_per_round(directory: &Path, case: Case, time: Duration) -> Result<usi
     loop {
         let count = (batches + 1) * case.batch;
         let records = Subject::Pwrite.records(count, case.size);
-        let Round { mut syncs, .. } = run_round(directory, case, Subject::Pwrite, &records)?;
+        let Round { mut latencies, .. } = run_round(directory, case, Subject::Pwrite, &records)?;
 
         // Extrapolate from the median, so that one slow sync does not shorten all rounds.
-        syncs.sort_unstable();
-        let typical_time = syncs[syncs.len() / 2] * u32::try_from(syncs.len())?;
+        latencies.sort_unstable();
+        let typical_time = latencies[latencies.len() / 2] * u32::try_from(batches / case.writers)?;
 
         batches *= 2;
         if typical_time >= time || batches * case.batch_bytes() > ROUND_BYTES_MAX {
@@ -125,18 +126,19 @@ fn run_round(parent: &Path, case: Case, subject: Subject, records: &Records) -> 
     let bytes = records.len() / case.batch * case.batch_bytes();
     let file_bytes = (2 * bytes + FILE_MARGIN_BYTES).next_multiple_of(FILE_MARGIN_BYTES);
     let directory = tempfile::tempdir_in(parent)?;
-    let mut commit = subject.create(directory.path(), file_bytes as u64, records)?;
+    let appender = Appender::create(subject, directory.path(), file_bytes as u64, records)?;
+    let append = |_, batch: usize| appender.append(batch * case.batch..(batch + 1) * case.batch);
 
     // The first sync also pays for the metadata of the new files.
-    commit(0..case.batch)?;
+    append(0, 0)?;
 
-    let measured = case.batch..records.len();
-    let times = group_commit::run(&mut commit, measured.clone(), case.batch, case.writers)?;
+    let timing = writers::run(case.writers, 1..records.len() / case.batch, append)?;
     records.check_written(records.len(), directory.path())?;
 
     Ok(Round {
-        records: to_f64(measured.len() as u64),
-        elapsed: times[times.len() - 1].end - times[0].start,
-        syncs: times.iter().map(|time| time.end - time.start).collect(),
+        records: to_f64((records.len() - case.batch) as u64),
+        elapsed: timing.elapsed,
+        sync_count: appender.sync_count() - 1,
+        latencies: timing.latencies,
     })
 }

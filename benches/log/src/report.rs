@@ -18,7 +18,7 @@ const PERCENTILES: [(&str, usize); 3] = [("p50", 500), ("p99", 990), ("max", 100
 const LEGEND: &str = "
 All subjects write equal bytes to preallocated files, and sync them. MB/s counts only the payload.
 Rates and ratios are medians of interleaved rounds, and the spread is their interquartile range.
-Latencies are per sync, including its write.";
+A latency lasts from the start of a writer's append to the end of its sync.";
 const COLUMNS: &str = concat!(
     "           records/s spread     MB/s  of pwrite spread",
     "  records/sync   p50 us   p99 us   max us",
@@ -100,14 +100,14 @@ impl Report {
         let ratio = record("ratio to pwrite", ratios.collect());
         row += &format!("{:>11.2}{:>6.0}%", ratio.median, ratio.spread);
 
-        let groups = rounds.iter().map(|round| round.records / to_f64(round.syncs.len() as u64));
+        let groups = rounds.iter().map(|round| round.records / to_f64(round.sync_count as u64));
         row += &format!("{:>14.1}", record("records per sync", groups.collect()).median);
 
         // One round has too few syncs for a p99, so the percentiles cover all rounds.
-        let mut syncs: Vec<_> = rounds.iter().flat_map(|round| &round.syncs).copied().collect();
-        syncs.sort_unstable();
+        let mut latencies: Vec<_> = rounds.iter().flat_map(|it| &it.latencies).copied().collect();
+        latencies.sort_unstable();
         for (name, permille) in PERCENTILES {
-            let micros = percentile(&syncs, permille).as_secs_f64() * MICROS_PER_SECOND;
+            let micros = percentile(&latencies, permille).as_secs_f64() * MICROS_PER_SECOND;
             record(&format!("{name} us per sync"), vec![micros]);
             row += &format!("{micros:>9.0}");
         }

@@ -1,6 +1,6 @@
 //! The log and its two baselines, which write batches of records to preallocated files.
 
-use crate::{HEADER_BYTES, entries_after, prewritten_file};
+use crate::{HEADER_BYTES, entries_after};
 use holm_benches::Result;
 use holm_benches::records::Records;
 use holm_raft_core::Entry;
@@ -33,9 +33,6 @@ pub enum WriteMode {
     Buffered,
 }
 
-/// Writes the records with these numbers, and syncs once.
-pub type Commit<'a> = Box<dyn FnMut(Range<usize>) -> io::Result<()> + Send + 'a>;
-
 impl Subject {
     /// The name in tables and plots.
     pub const fn name(self) -> &'static str {
@@ -52,27 +49,12 @@ impl Subject {
         let padding = if self == Self::Wal { 0 } else { HEADER_BYTES };
         Records::new(0, count, size + padding)
     }
+}
 
-    /// Creates a file of `file_bytes` in `directory`, and prepares to append `records` to it.
-    pub fn create<'a>(
-        self,
-        directory: &Path,
-        file_bytes: u64,
-        records: &'a Records,
-    ) -> Result<Commit<'a>> {
-        let mode = WriteMode::Synced;
-        Ok(match self {
-            Self::Wal => {
-                let disk = Arc::new(RealDisk::open(directory)?);
-                Box::new(wal(disk, file_bytes, records, mode)?)
-            }
-            Self::Pwrite => {
-                let file = prewritten_file(directory, file_bytes)?;
-                Box::new(pwrite(file, 0, records, mode))
-            }
-            Self::Mmap => Box::new(mmap(directory, file_bytes, records, mode)?),
-        })
-    }
+/// Creates a log with segments of `file_bytes`.
+pub fn empty_wal(disk: Arc<dyn Disk>, file_bytes: u64) -> Result<Wal> {
+    let options = Options { segment_bytes: file_bytes };
+    Ok(Wal::create_small(disk, options, Identity::default(), file_bytes)?)
 }
 
 /// Creates a log with segments of `file_bytes`. Returns a function that appends a range of
@@ -83,8 +65,7 @@ pub fn wal(
     records: &Records,
     mode: WriteMode,
 ) -> Result<impl FnMut(Range<usize>) -> io::Result<()>> {
-    let options = Options { segment_bytes: file_bytes };
-    let mut wal = Wal::create_small(disk, options, Identity::default(), file_bytes)?;
+    let mut wal = empty_wal(disk, file_bytes)?;
     let entries = entries_after(wal.last().index, records);
 
     Ok(move |range: Range<usize>| append(&mut wal, &entries[range], mode))

@@ -1,13 +1,14 @@
 //! Compares Holm's log with other logs on the same disk: append throughput by record size and sync
-//! frequency, and then the time to open, replay and randomly read a large log. The results are
-//! medians of interleaved rounds, also shown relative to the faster baseline. The results are
-//! also written to `target/bench`, as CSV and as a chart.
+//! frequency, durable appends from many threads, and then the time to open, replay and randomly
+//! read a large log. The results are medians of interleaved rounds, also shown relative to the
+//! faster baseline. The results are also written to `target/bench`, as CSV and as a chart.
 //!
 //! `cargo xtask log-peers [--quick] [DIRECTORY]` tests the disk that holds the directory, which
 //! defaults to the target directory.
 #![forbid(unsafe_code)]
 
 mod appending;
+mod concurrent;
 mod opening;
 mod subjects;
 
@@ -23,10 +24,12 @@ use subjects::Result;
 #[derive(Clone, Copy)]
 pub(crate) struct Effort {
     rounds: usize,
+    /// The rounds of the benchmark with concurrent writers.
+    paired_rounds: usize,
     /// The maximum number of bytes that one run appends.
     run_bytes: usize,
     run_millis: u64,
-    /// The number of syncs in a run.
+    /// The number of durable appends of each writer in a run.
     syncs: usize,
     /// The amount of data in the log for the open and read benchmarks, in bytes.
     log_bytes: u64,
@@ -35,6 +38,7 @@ pub(crate) struct Effort {
 
 const QUICK: Effort = Effort {
     rounds: 3,
+    paired_rounds: 3,
     run_bytes: 8 << 20,
     run_millis: 150,
     syncs: 20,
@@ -44,6 +48,7 @@ const QUICK: Effort = Effort {
 
 const FULL: Effort = Effort {
     rounds: 7,
+    paired_rounds: 15,
     run_bytes: 48 << 20,
     run_millis: 1000,
     syncs: 100,
@@ -86,6 +91,7 @@ fn main() -> Result<()> {
 
     csv::create("log-peers")?;
     appending::plot(&appending::measure(&root, effort)?)?;
+    concurrent::measure(&root, effort)?;
     opening::measure(&root, effort)?;
     clear(&root)?;
     println!("\nload average at the end {}", load_average());

@@ -13,6 +13,7 @@ mod walrus;
 
 use bytes::Bytes;
 use std::error::Error;
+use std::io;
 use std::path::Path;
 
 pub(crate) type Result<T> = std::result::Result<T, Box<dyn Error>>;
@@ -85,4 +86,22 @@ pub(crate) const SUBJECTS: [Subject; 10] = [
     raft_log::SUBJECT,
     fjall::SUBJECT,
     redb::SUBJECT,
+];
+
+/// A log that many threads can append to.
+pub(crate) struct ConcurrentSubject {
+    pub(crate) name: &'static str,
+    /// Creates an empty log for this number of writers. The directory need not exist.
+    pub(crate) create: fn(&Path, usize) -> Result<Append>,
+}
+
+/// Appends a record for the writer with this number, and waits until the record is durable.
+pub(crate) type Append = Box<dyn Fn(usize, &Bytes) -> io::Result<()> + Sync>;
+
+/// The logs that are measured with concurrent writers. The control shows the noise.
+pub(crate) const CONCURRENT_SUBJECTS: [ConcurrentSubject; 4] = [
+    holm::CONCURRENT,
+    ConcurrentSubject { name: "control: the same again", ..holm::CONCURRENT },
+    okay::CONCURRENT,
+    raft_engine::CONCURRENT,
 ];

@@ -1,10 +1,11 @@
 //! Benchmarks holm-wal with its default options. The thread that appends also runs the sync. The
 //! first segment has the full size, like the files of the baselines.
 
-use super::{Durability, Log, Result, Subject, Syncs};
+use super::{ConcurrentSubject, Durability, Log, Result, Subject, Syncs};
 use bytes::Bytes;
 use holm_raft_core::{Entry, EntryId, EntryKind, Index, LogTime, Term};
-use holm_wal::{Batch, Disk, Identity, Options, RealDisk, Recovered, Wal};
+use holm_wal::{Batch, Disk, Identity, Options, RealDisk, Recovered, SharedWal, Wal};
+use std::io;
 use std::path::Path;
 use std::sync::{Arc, Barrier, mpsc};
 
@@ -13,10 +14,7 @@ pub(super) const SUBJECT: Subject = Subject {
     syncs: Syncs::OnRequest,
     create: |path, _| {
         let disk: Arc<dyn Disk> = Arc::new(RealDisk::open(path)?);
-        let mut wal =
-            Wal::create_small(disk.clone(), Options::default(), Identity::default(), u64::MAX)?;
-        wal.keep_footers();
-        settle(&*disk)?;
+        let wal = create(&disk)?;
         Ok(Box::new(Holm { wal, disk, entries: Vec::new(), appended: 0 }))
     },
     open: &[
@@ -24,6 +22,25 @@ pub(super) const SUBJECT: Subject = Subject {
         ("holm-wal, footers", |path| open(path, Wal::open_fast)),
     ],
 };
+
+pub(super) const CONCURRENT: ConcurrentSubject = ConcurrentSubject {
+    name: SUBJECT.name,
+    create: |path, _| {
+        let disk: Arc<dyn Disk> = Arc::new(RealDisk::open(path)?);
+        let log = SharedWal::new(create(&disk)?)?;
+        Ok(Box::new(move |_, record| {
+            log.append(record.clone()).map(drop).map_err(io::Error::other)
+        }))
+    },
+};
+
+fn create(disk: &Arc<dyn Disk>) -> Result<Wal> {
+    let mut wal =
+        Wal::create_small(disk.clone(), Options::default(), Identity::default(), u64::MAX)?;
+    wal.keep_footers();
+    settle(&**disk)?;
+    Ok(wal)
+}
 
 struct Holm {
     wal: Wal,

@@ -2,17 +2,33 @@
 //! with `sync`; in this version `Engine::sync` alone does nothing, because it writes an empty
 //! batch.
 
-use super::{Durability, Log, Result, Subject, Syncs};
+use super::{ConcurrentSubject, Durability, Log, Result, Subject, Syncs};
 use bytes::Bytes;
 use raft::eraftpb::Entry;
 use raft_engine::{Config, Engine, LogBatch, MessageExt, ReadableSize};
+use std::io;
 use std::path::Path;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 pub(super) const SUBJECT: Subject = Subject {
     name: "raft-engine 0.4",
     syncs: Syncs::OnRequest,
     create: |path, _| open(path),
     open: &[("raft-engine 0.4", open)],
+};
+
+/// Each writer has a Raft group of its own, because a group's entries must arrive in order.
+pub(super) const CONCURRENT: ConcurrentSubject = ConcurrentSubject {
+    name: SUBJECT.name,
+    create: |path, writers| {
+        let engine = open_engine(path)?;
+        let next_indexes: Vec<_> = (0..writers).map(|_| AtomicU64::new(1)).collect();
+
+        Ok(Box::new(move |writer, record| {
+            let entry = entry(next_indexes[writer].fetch_add(1, Ordering::Relaxed), record);
+            write(&engine, GROUP + writer as u64, &[entry], Durability::Durable)
+        }))
+    },
 };
 
 const GROUP: u64 = 1;
@@ -35,41 +51,52 @@ impl MessageExt for Entries {
     }
 }
 
-fn open(path: &Path) -> Result<Box<dyn Log>> {
+fn open_engine(path: &Path) -> Result<Engine> {
     let config = Config {
         dir: path.to_str().ok_or("the directory name is not UTF-8")?.to_owned(),
         // A threshold of 0 disables compression.
         batch_compression_threshold: ReadableSize(0),
         ..Config::default()
     };
-    let engine = Engine::open(config)?;
+    Ok(Engine::open(config)?)
+}
+
+/// Wraps a record in a Raft entry of term 1.
+fn entry(index: u64, record: &Bytes) -> Entry {
+    let mut entry = Entry::default();
+    entry.set_index(index);
+    entry.set_term(1);
+    entry.set_data(record.clone());
+    entry
+}
+
+fn write(engine: &Engine, group: u64, entries: &[Entry], durability: Durability) -> io::Result<()> {
+    let mut batch = LogBatch::with_capacity(1);
+    batch.add_entries::<Entries>(group, entries).map_err(io::Error::other)?;
+    engine.write(&mut batch, durability == Durability::Durable).map_err(io::Error::other)?;
+    Ok(())
+}
+
+fn open(path: &Path) -> Result<Box<dyn Log>> {
+    let engine = open_engine(path)?;
     let last = engine.last_index(GROUP).unwrap_or(0);
     Ok(Box::new(Peer { engine, last, entries: Vec::new(), appended: 0 }))
 }
 
 impl Log for Peer {
-    /// Wraps the records in Raft entries of term 1.
     fn prepare(&mut self, records: &[Bytes]) {
         self.entries.clear();
         self.appended = 0;
         for record in records {
             self.last += 1;
-            let mut entry = Entry::default();
-            entry.set_index(self.last);
-            entry.set_term(1);
-            entry.set_data(record.clone());
-            self.entries.push(entry);
+            self.entries.push(entry(self.last, record));
         }
     }
 
     fn append(&mut self, records: &[Bytes], durability: Durability) -> Result<()> {
         let entries = &self.entries[self.appended..][..records.len()];
         self.appended += records.len();
-
-        let mut batch = LogBatch::with_capacity(1);
-        batch.add_entries::<Entries>(GROUP, entries)?;
-        self.engine.write(&mut batch, durability == Durability::Durable)?;
-        Ok(())
+        Ok(write(&self.engine, GROUP, entries, durability)?)
     }
 
     fn read(&self, first: u64, count: u64) -> Result<usize> {
