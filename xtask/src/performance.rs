@@ -12,7 +12,7 @@ use std::process::Command;
 type Result<T> = std::result::Result<T, Box<dyn std::error::Error>>;
 
 /// The commit of the previous release.
-const RELEASE: &str = "52e591b";
+const RELEASE: &str = "b83302b";
 const SPEED: &str = "--parts speed --rounds 15 --millis 500";
 /// The names of the files of results, each with the arguments that it adds to `SPEED`.
 const SPEED_RUNS: [(&str, &str); 5] = [

@@ -48,8 +48,10 @@ pub(crate) fn run(subjects: &[Subject], executables: &Executables, directory: &P
 
         let started_at = Instant::now();
         std::thread::sleep(DURATION);
-        let idle = dump(&cluster, "idle")?.map(|total| total / started_at.elapsed().as_secs_f64());
-        report("idle second", subject.name(), idle);
+
+        // Callgrind's slowness changes the heartbeats, so `idle` counts the system calls instead.
+        let [instructions, _] = dump(&cluster, "idle")?;
+        report("idle second", subject.name(), [instructions / started_at.elapsed().as_secs_f64()]);
 
         for (case, work, clients) in CASES {
             let load = Load { work, clients, warm_up: Duration::ZERO, measured: DURATION };
@@ -127,7 +129,7 @@ fn read_totals(profile: &Path) -> Result<[f64; 2]> {
     Ok(totals)
 }
 
-fn report(case: &str, subject: &str, counts: [f64; 2]) {
+fn report(case: &str, subject: &str, counts: impl IntoIterator<Item = f64>) {
     for (unit, value) in std::iter::zip(UNITS, counts) {
         println!("{subject:<28}{case:<24}{value:>12.1} {unit}");
         csv::record(case, subject, unit, &[value]);

@@ -1,10 +1,11 @@
-//! Measures the CPU time and the wake-ups of members that have nothing to do.
+//! Measures the CPU time, the wake-ups and the system calls of members that have nothing to do.
 
 use crate::cluster::Cluster;
 use crate::load::count;
 use crate::subject::{Executables, Subject};
 use holm_benches::{csv, median};
 use std::path::Path;
+use std::process::Command;
 use std::time::{Duration, Instant};
 
 /// The time in which new members exchange their settings and routes.
@@ -41,11 +42,38 @@ pub(crate) fn run(
     println!("\nan idle member");
     for (subject, rates) in subjects.iter().zip(rates) {
         for (unit, rates) in UNITS.into_iter().zip(rates) {
-            csv::record("idle", subject.name(), unit, &rates);
-            println!("{:<26} {:>8.2} {unit}", subject.name(), median(rates));
+            report(*subject, unit, rates);
+        }
+    }
+
+    // Counting costs CPU time, so it has rounds of its own.
+    for (subject, cluster) in subjects.iter().zip(&clusters) {
+        match (0..rounds).map(|_| system_call_rate(cluster)).collect() {
+            Ok(rates) => report(*subject, "system calls per second", rates),
+            Err(error) => println!("system calls NOT COUNTED, which needs perf and root: {error}"),
         }
     }
     Ok(())
+}
+
+fn report(subject: Subject, unit: &str, rates: Vec<f64>) {
+    csv::record("idle", subject.name(), unit, &rates);
+    println!("{:<26} {:>8.2} {unit}", subject.name(), median(rates));
+}
+
+/// Returns the members' mean system calls per second. The kernel counts them, because a member
+/// adapts its heartbeats to a tracer that slows it down.
+fn system_call_rate(cluster: &Cluster) -> holm_benches::Result<f64> {
+    let processes = cluster.ids().filter_map(|id| cluster.process(id));
+    let ids: Vec<_> = processes.map(|process| process.id().to_string()).collect();
+
+    let mut perf = Command::new("perf");
+    perf.args(["stat", "-x,", "-e", "raw_syscalls:sys_enter", "-p", &ids.join(",")]);
+    let output = perf.args(["sleep", &ROUND.as_secs().to_string()]).output()?;
+
+    let text = String::from_utf8_lossy(&output.stderr);
+    let calls: f64 = text.split(',').next().and_then(|it| it.parse().ok()).ok_or(&*text)?;
+    Ok(calls / ROUND.as_secs_f64() / count(ids.len() as u64))
 }
 
 /// Returns the members' mean CPU time in milliseconds, and their mean number of wake-ups, so far.

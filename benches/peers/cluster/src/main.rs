@@ -14,6 +14,7 @@ mod failover;
 mod idle;
 mod openraft;
 mod outside;
+mod recovery;
 mod restart;
 mod run;
 mod scale;

@@ -6,8 +6,9 @@ use crate::cluster::Cluster;
 use crate::data::{fill, request_with};
 use crate::load::count;
 use crate::outside::{HttpConnection, http_status};
+use crate::recovery;
 use crate::subject::{Executables, Subject};
-use holm_benches::csv;
+use holm_benches::{csv, median};
 use std::io;
 use std::ops::Range;
 use std::os::unix::fs::FileExt;
@@ -25,8 +26,9 @@ const SMALL_TURN: Duration = Duration::from_secs(2);
 /// The CPU time from which the large cluster counts as busy during the small cluster's turn.
 const BUSY_CPU_TIME: Duration = Duration::from_millis(200);
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
-const REPLACE_TIMEOUT: Duration = Duration::from_secs(120);
-const REPLACE_RETRY_DELAY: Duration = Duration::from_millis(100);
+/// The entries after the snapshot from which a member recovers. They are too few to cause another
+/// snapshot.
+const LOG_ENTRIES: u64 = 40_000;
 
 /// Prints the table header, and runs the scale benchmark for each key count.
 pub(crate) fn run(
@@ -65,7 +67,7 @@ fn measure(
     let mut cluster = Cluster::start(Subject::HolmHttp, executables, directory, false)?;
     let leader = cluster.leader()?;
     let started_at = Instant::now();
-    let writers =
+    let mut writers =
         runtime.block_on(Writers::fill(cluster.port(leader), keys, kind)).map_err(error_text)?;
     let fill_time = started_at.elapsed();
 
@@ -77,7 +79,7 @@ fn measure(
     let small_leader = small.leader()?;
     let small_writers = Writers::fill(small.port(small_leader), SMALL_KEYS, kind);
     let small_writers = runtime.block_on(small_writers).map_err(error_text)?;
-    let turns = alternate_writes(runtime, &cluster, writers, small_writers, time);
+    let turns = alternate_writes(runtime, &cluster, &mut writers, small_writers, time);
     let (written, small_written, longest_sync) = turns.map_err(error_text)?;
     drop(small);
 
@@ -85,48 +87,23 @@ fn measure(
     let new_terms = term(cluster.port(leader)) - term_before;
     let memory = cluster.anonymous_bytes();
 
-    // Kill and restart a follower, and measure the time until it has applied all committed entries.
-    let follower = cluster.ids().find(|id| *id != leader).unwrap_or(1);
-    cluster.kill(follower)?;
-    let commit = http_status(cluster.port(leader), "commit").ok_or("the leader has no status")?;
-    let port = cluster.port(follower);
-    let caught_up = |started_at: Instant| {
-        while http_status(port, "applied").is_none_or(|applied| applied < commit) {
-            std::thread::sleep(POLL_INTERVAL);
-        }
-        started_at.elapsed().as_secs_f64()
-    };
-    cluster.restart(follower)?;
-    let restart_seconds = caught_up(Instant::now());
-
-    // Repeat that with a wiped disk, after which the follower must be readmitted.
-    cluster.kill(follower)?;
-    cluster.wipe(follower)?;
-    cluster.restart(follower)?;
-    let started_at = Instant::now();
-    replace(&cluster, follower, cluster.port(leader))?;
-
-    let replaced_at = Instant::now();
-    let has_snapshot = || http_status(port, "snapshot") > Some(0);
-    // A leader that still has its whole log sends no snapshot.
-    let is_behind = || http_status(port, "applied") < Some(commit);
-    while !has_snapshot() && is_behind() {
-        std::thread::sleep(POLL_INTERVAL);
-    }
-    let receive_seconds = replaced_at.elapsed().as_secs_f64();
-    let wipe_seconds = caught_up(started_at);
+    // Recovery time grows with the log after the snapshot, so every run gets the same log.
+    recovery::take_snapshots(&cluster)?;
+    runtime.block_on(writers.write_exactly(LOG_ENTRIES)).map_err(error_text)?;
+    let recovery = recovery::measure(&mut cluster)?;
     let (megabytes, copy_seconds) = copy_snapshot(&cluster.dir(leader)).map_err(error_text)?;
 
-    for (unit, value) in [
-        ("puts per second", written.rate()),
-        ("longest stall, ms", written.longest_pause.as_secs_f64() * 1e3),
-        ("memory, MB", count(memory) / 1e6),
-        ("seconds to recover from a kill", restart_seconds),
-        ("seconds to recover from disk loss", wipe_seconds),
-    ] {
-        csv::record(&format!("scale, {keys} keys"), Subject::HolmHttp.name(), unit, &[value]);
-    }
+    let case = format!("scale, {keys} keys");
+    let record = |unit, values: &[f64]| csv::record(&case, Subject::HolmHttp.name(), unit, values);
+    record("puts per second", &[written.rate()]);
+    record("longest stall, ms", &[written.longest_pause.as_secs_f64() * 1e3]);
+    record("memory, MB", &[count(memory) / 1e6]);
+    record("seconds to recover from a kill", &recovery.restart_seconds);
+    record("seconds to recover from disk loss", &recovery.wipe_seconds);
 
+    let restart_seconds = median(recovery.restart_seconds);
+    let wipe_seconds = median(recovery.wipe_seconds);
+    let receive_seconds = median(recovery.receive_seconds);
     println!(
         "{keys:>10} {:>10.1} {:>8.0} {:>11.2} {:>20.0} {new_terms:>11} {:>4.0} \
          {restart_seconds:>8.1} {wipe_seconds:>9.1} {megabytes:>13.0} {receive_seconds:>12.1} \
@@ -147,7 +124,7 @@ fn measure(
 fn alternate_writes(
     runtime: &Runtime,
     cluster: &Cluster,
-    mut writers: Writers,
+    writers: &mut Writers,
     mut small_writers: Writers,
     mut time: Duration,
 ) -> std::io::Result<(WriteStats, WriteStats, Duration)> {
@@ -164,7 +141,7 @@ fn alternate_writes(
     let mut small_written = WriteStats::default();
     let mut longest = Duration::ZERO;
     while !time.is_zero() {
-        let (turn_stats, sync) = turn(&mut writers, time.min(TURN))?;
+        let (turn_stats, sync) = turn(writers, time.min(TURN))?;
         written.add(turn_stats);
         longest = longest.max(sync);
         time = time.saturating_sub(TURN);
@@ -178,23 +155,6 @@ fn alternate_writes(
         }
     }
     Ok((written, small_written, longest))
-}
-
-/// Readmits a follower whose disk was wiped, by running `holm members replace` until it succeeds.
-fn replace(cluster: &Cluster, follower: u64, port: u16) -> Result<(), String> {
-    let started_at = Instant::now();
-    let line = format!("members replace {follower} --timeout 60s --endpoint 127.0.0.1:{}", port);
-
-    // The command is refused until the wiped follower has connected to the leader.
-    while let output = cluster.holm(&line).output().map_err(|error| error.to_string())?
-        && !output.status.success()
-    {
-        if started_at.elapsed() > REPLACE_TIMEOUT {
-            return Err(String::from_utf8_lossy(&output.stderr).into_owned());
-        }
-        std::thread::sleep(REPLACE_RETRY_DELAY);
-    }
-    Ok(())
 }
 
 /// For `time`, repeatedly writes and syncs one byte of `file`, and returns the duration of the
@@ -295,6 +255,20 @@ impl Writers {
         let writer =
             |number| Writer { port, keys, kind, number, random: number, keyed: keyed.clone() };
         Ok(Self((1..=CLIENTS).map(writer).collect()))
+    }
+
+    /// Writes `total` times, which must be a multiple of the number of clients.
+    async fn write_exactly(self, total: u64) -> io::Result<()> {
+        let write = |mut writer: Writer| async move {
+            let mut connection = HttpConnection::open(writer.port).await?;
+            for _ in 0..total / CLIENTS {
+                connection.round_trip(&writer.request()).await?;
+            }
+            Ok(())
+        };
+
+        let tasks: JoinSet<_> = self.0.into_iter().map(write).collect();
+        tasks.join_all().await.into_iter().collect()
     }
 
     /// Runs all clients for `time`, waits for their last responses, and returns the statistics.
