@@ -10,6 +10,9 @@ use std::sync::Arc;
 use tokio::sync::oneshot::{self, error::TryRecvError};
 
 const SAMPLE_INTERVAL_MS: u64 = 1_000;
+/// The change of the free space that invalidates a measurement. Smaller changes must be tolerated,
+/// because another program may write all the time.
+const DRIFT_BYTES_MAX: u64 = 1 << 20;
 
 pub(crate) struct SpaceMonitor {
     /// The next housekeeping collects the result, so that an idle member need not wake for it.
@@ -52,12 +55,12 @@ impl SpaceMonitor {
 
 /// Returns `None` for a disk without a known size. This function blocks.
 fn measure(disk: &dyn Disk) -> io::Result<Option<DiskSpace>> {
-    let before = disk.used_bytes()?;
-    let Some(free_bytes) = disk.free_bytes() else { return Ok(None) };
-
-    // A file that has come or gone meanwhile would count twice or not at all.
+    let Some(free_before) = disk.free_bytes() else { return Ok(None) };
     let used_bytes = disk.used_bytes()?;
-    if used_bytes != before {
+
+    // A large file that has come or gone meanwhile would count twice or not at all.
+    let free_bytes = disk.free_bytes().unwrap_or(free_before);
+    if free_bytes.abs_diff(free_before) >= DRIFT_BYTES_MAX {
         return Err(io::ErrorKind::Interrupted.into());
     }
     Ok(Some(DiskSpace { free_bytes, used_bytes, ..DiskSpace::default() }))
