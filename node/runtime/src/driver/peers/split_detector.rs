@@ -41,10 +41,8 @@ const DESCRIPTION_BYTES_MAX: usize = 1 << 10;
 pub(crate) struct SplitDetector {
     /// What each member of another cluster has last reported.
     reports: BTreeMap<NodeId, Report>,
-    /// The recent query to each address.
-    queries: BTreeMap<String, Query>,
-    /// Earlier queries that are still in flight. Their timeouts limit their number.
-    slow_queries: Vec<Query>,
+    /// The queries that are recent or in flight. Their timeouts limit their number.
+    queries: Vec<Query>,
     /// The number of failed handshakes at the previous update.
     refusals: u64,
     /// The time until which the latest failed handshake counts as recent.
@@ -60,6 +58,7 @@ struct Report {
 }
 
 struct Query {
+    address: String,
     sent_at_ms: u64,
     in_flight: Option<oneshot::Receiver<NonMemberResponse>>,
 }
@@ -117,8 +116,7 @@ impl SplitDetector {
             }
         }
 
-        let queries = self.queries.values_mut().chain(&mut self.slow_queries);
-        let responses: Vec<_> = queries.filter_map(Query::poll).collect();
+        let responses: Vec<_> = self.queries.iter_mut().filter_map(Query::poll).collect();
         for response in responses {
             if let Some(JoinResponse::Description(cluster)) = decode(&response.answer) {
                 self.record(cx, response.by.node, cluster);
@@ -188,10 +186,7 @@ impl SplitDetector {
     }
 
     fn expire(&mut self, now: u64) {
-        // A query to a machine that was off waits for its timeout, and must not delay the next one.
-        let is_old = |_: &String, query: &mut Query| now >= query.sent_at_ms + QUERY_INTERVAL_MS;
-        self.slow_queries.extend(self.queries.extract_if(.., is_old).map(|(_, query)| query));
-        self.slow_queries.retain(|query| query.in_flight.is_some());
+        self.queries.retain(|query| query.is_recent(now) || query.in_flight.is_some());
 
         bug!(SplitAlarmNeverEnds => return);
         self.reports.retain(|_, report| now < report.heard_at_ms + EXPIRY_MS);
@@ -216,10 +211,13 @@ impl SplitDetector {
 
         let connected = cx.connected_nodes();
         peers.retain(|peer| peer.dial == Dial::Dial && !connected.contains(&peer.node));
+
+        // A query to a machine that was off waits for its timeout, and must not delay the next one.
+        let now = cx.uptime_ms();
         for address in peers.into_iter().filter_map(|peer| peer.address) {
-            self.queries
-                .entry(address)
-                .or_insert_with_key(|address| Query::send(cx, address, &self.last_write));
+            if !self.queries.iter().any(|query| query.address == address && query.is_recent(now)) {
+                self.queries.push(Query::send(cx, address, &self.last_write));
+            }
         }
     }
 
@@ -269,16 +267,16 @@ impl SplitDetector {
 
 impl Query {
     /// Sends this cluster's description to `address`, in a task that ends with the query.
-    fn send(cx: &Context, address: &str, last_write: &LastWrite) -> Self {
+    fn send(cx: &Context, address: String, last_write: &LastWrite) -> Self {
         let request = encode(&JoinRequest::Describe(own_cluster(cx, last_write)));
         let caller = non_member_identity(&cx.config, &cx.env, cx.me);
         let timing = Timing::default().after_failures(TIMEOUT_DOUBLINGS);
         let network = Arc::clone(&cx.env.network);
-        let address = address.to_owned();
+        let target = address.clone();
 
         let (mut reply, response) = oneshot::channel();
         tokio::task::spawn(async move {
-            let query = request_as_non_member(&*network, &address, caller, &request, timing);
+            let query = request_as_non_member(&*network, &target, caller, &request, timing);
             tokio::select! { biased;
                 () = reply.closed() => {}
                 outcome = query => match outcome {
@@ -288,7 +286,11 @@ impl Query {
                 }
             }
         });
-        Self { sent_at_ms: cx.uptime_ms(), in_flight: Some(response) }
+        Self { address, sent_at_ms: cx.uptime_ms(), in_flight: Some(response) }
+    }
+
+    const fn is_recent(&self, now: u64) -> bool {
+        now < self.sent_at_ms + QUERY_INTERVAL_MS
     }
 
     /// Returns the response if it has just arrived.
