@@ -4,6 +4,9 @@ use crate::store::{Command, Store};
 use crate::testing::{Cluster, Counter, wait_for_status};
 use crate::{Applied, Batcher, Error, Node, StateMachine};
 use std::collections::BTreeSet;
+use std::future::poll_fn;
+use std::pin::pin;
+use std::task::Poll;
 use std::time::Duration;
 use tokio::task::JoinHandle;
 
@@ -116,4 +119,25 @@ async fn caller_that_leaves_before_submission_has_no_effect() {
         proposal.await.unwrap().unwrap();
     }
     assert_eq!(cluster[leader].read(|counter| counter.0).await, Ok(100_111));
+}
+
+#[tokio::test(start_paused = true)]
+async fn refused_command_has_known_outcome_after_its_deadline() {
+    const TIMEOUT: Duration = Duration::from_secs(1);
+
+    let builder = Cluster::<Store>::new(1).builder(1).store_bytes_max(5_000);
+    let batcher = ready(&builder.open(Store::default()).await.unwrap(), put(0, 0)).await;
+
+    // Both calls start, but the second one learns of its refusal only after its deadline.
+    let mut lone = pin!(batcher.propose(put(1, 1)));
+    let mut late = pin!(batcher.propose_within(TIMEOUT, put(2, 6_000)));
+    poll_fn(|cx| {
+        assert!(lone.as_mut().poll(cx).is_pending() && late.as_mut().poll(cx).is_pending());
+        Poll::Ready(())
+    })
+    .await;
+    tokio::time::sleep(2 * TIMEOUT).await;
+
+    let result = late.await;
+    assert!(matches!(result, Err(Error::Unavailable { .. })), "{result:?}");
 }

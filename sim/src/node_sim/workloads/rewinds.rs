@@ -37,7 +37,7 @@ struct Directory {
     /// The state with which the member's program opens.
     initial: Register,
     is_corrupt: bool,
-    /// The highest index that was committed at the time of the copy, even if nobody had applied it.
+    /// The highest index that was committed at the time of the copy, whether or not it was applied.
     committed: u64,
     /// Whether the member had a snapshot, or was up to date in a healthy cluster.
     has_history: bool,

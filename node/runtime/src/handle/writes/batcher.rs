@@ -37,9 +37,9 @@ const NEGOTIATION_PAUSE: Duration = Duration::from_secs(10);
 /// [`Node::batcher`]. Give a clone to each task, because only clones share entries.
 ///
 /// It is a [`Client`] whose callers share log entries, and so the cost of each entry and of the
-/// session. Each caller keeps its own timeout, reply and outcome. A lone caller waits for nobody.
-/// Others wait until the previous shared entry is applied, and then all go into the next entries.
-/// That adds at most one commit to their latency. Their bytes count towards
+/// session. Each caller keeps its own timeout, reply and outcome. A lone caller's command is
+/// proposed at once. Others wait until the previous shared entry is applied, and then all go into
+/// the next entries. That adds at most one commit to their latency. Their bytes count towards
 /// [`waiting_bytes_max`](crate::Config::waiting_bytes_max).
 ///
 /// The commands of an entry are applied like a [batch](Node::propose_batch). They have the same
