@@ -52,7 +52,8 @@ async fn concurrent_callers_share_an_entry_once_batches_are_in_use() {
     assert_eq!(count_entries(&propose_all(&batcher, [0; 10]).await), 10);
     batcher.propose(0).await.unwrap();
 
-    let results = propose_all(&batcher, [1; 100]).await;
+    // A new batcher has no session yet.
+    let results = propose_all(&cluster[2].batcher(), [1; 100]).await;
     assert_eq!(count_entries(&results), 2, "only the first caller is alone");
     assert!(results.into_iter().map(|result| result.unwrap().reply).eq(1..=100));
 }
@@ -71,6 +72,7 @@ async fn entries_and_waiting_bytes_are_limited() {
     assert!(refused.iter().all(|result| matches!(result, Err(Error::Busy { .. }))), "{refused:?}");
     assert!(accepted.iter().all(Result::is_ok), "{accepted:?}");
     assert_eq!(count_entries(accepted), 1 + 3, "six commands fit into a shared entry");
+    assert!(accepted.iter().flatten().is_sorted_by_key(|applied| applied.index), "{accepted:?}");
 }
 
 #[tokio::test(start_paused = true)]
@@ -95,7 +97,11 @@ async fn bad_command_fails_alone() {
 async fn caller_that_leaves_before_submission_has_no_effect() {
     const SHORT: Duration = Duration::from_millis(1);
 
-    let cluster = Cluster::<Counter>::start(3).await;
+    let cluster = Cluster::<Counter>::new(3).configure(|config| {
+        config.command_bytes_max = 10_000;
+        config.waiting_bytes_max = 20_000;
+    });
+    let cluster = cluster.started().await;
     let leader = cluster.leader().await;
     let batcher = ready(&cluster[leader], 0).await;
     let last = cluster[leader].status_now().last;
@@ -109,8 +115,11 @@ async fn caller_that_leaves_before_submission_has_no_effect() {
     wait_for_status(&cluster[leader], |status| status.last == last + 2).await;
     assert!(matches!(submitted.await.unwrap(), Err(Error::Unknown { .. })));
 
-    let timed_out = batcher.propose_within(SHORT, 1_000).await;
-    assert!(matches!(timed_out, Err(Error::Unavailable { .. })), "{timed_out:?}");
+    // Together, these callers would exceed the limit on waiting bytes.
+    for _ in 0..200 {
+        let timed_out = batcher.propose_within(Duration::ZERO, 1_000).await;
+        assert!(matches!(timed_out, Err(Error::Unavailable { .. })), "{timed_out:?}");
+    }
     tokio::time::timeout(SHORT, batcher.propose(10_000)).await.unwrap_err();
     let waiting = spawn(&batcher, 100_000);
 

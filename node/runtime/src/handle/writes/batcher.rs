@@ -12,10 +12,12 @@ use crate::state::reply::{AnyApplied, Applied};
 use bytes::Bytes;
 use holm_raft_core::bug;
 use holm_raft_core::limit::Limit;
-use std::collections::VecDeque;
+use std::collections::BTreeMap;
 use std::fmt;
+use std::future::poll_fn;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::task::Poll;
 use std::time::Duration;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
@@ -39,16 +41,18 @@ const NEGOTIATION_PAUSE: Duration = Duration::from_secs(10);
 /// It is a [`Client`] whose callers share log entries, and so the cost of each entry and of the
 /// session. Each caller keeps its own timeout, reply and outcome. A lone caller's command is
 /// proposed at once. Others wait until the previous shared entry is applied, and then all go into
-/// the next entries. That adds at most one commit to their latency. Their bytes count towards
-/// [`waiting_bytes_max`](crate::Config::waiting_bytes_max).
+/// the next entries. That adds at most one commit to their latency. While they wait for that, their
+/// bytes count towards [`waiting_bytes_max`](crate::Config::waiting_bytes_max). Calls that overlap
+/// take effect in no guaranteed order.
 ///
 /// The commands of an entry are applied like a [batch](Node::propose_batch). They have the same
 /// index, so **an index does not identify a command**. They follow one call of
 /// [`advance`](StateMachine::advance), and are in one transaction of a database.
 ///
 /// A shared entry has at most 64 KiB. A command gets an entry of its own if it exceeds a quarter of
-/// that, or if a member does not support batches. The first overlap of two callers appends an empty
-/// batch if the cluster has had none, and a member without that support is then refused.
+/// that, while the member knows no leader, and until the cluster has had its first batch. The first
+/// overlap of two callers appends an empty batch if every member supports batches, and a member
+/// without that support is then refused.
 pub struct Batcher<S: StateMachine> {
     shared: Arc<Shared<S>>,
 }
@@ -61,10 +65,9 @@ struct Shared<S: StateMachine> {
 }
 
 /// The commands that wait for the next shared entry.
-///
-/// Invariant: `waiters` has the commands numbered `next_number - waiters.len()..next_number`.
 struct Queue<R> {
-    waiters: VecDeque<Waiter<R>>,
+    /// The waiters by their number, which is the order of their arrival.
+    waiters: BTreeMap<u64, Waiter<R>>,
     next_number: u64,
     /// Whether a task is submitting the waiters.
     has_task: bool,
@@ -100,7 +103,7 @@ impl<S: StateMachine> Node<S> {
     #[must_use]
     pub fn batcher(&self) -> Batcher<S> {
         let queue = Queue {
-            waiters: VecDeque::new(),
+            waiters: BTreeMap::new(),
             next_number: 0,
             has_task: false,
             next_negotiation: None,
@@ -178,30 +181,46 @@ impl<S: StateMachine> Batcher<S> {
         let (response, mut receiver) = oneshot::channel();
         let expires_at = deadline.extended_for(ENTRY_BYTES_MAX);
         let waiter = Waiter { command, expires_at, response, _reservation: reservation };
-        let number = self.shared.enqueue(waiter);
+        let mut place = self.shared.enqueue(waiter);
 
         // On a thin link, the default timeout allows for the size of the whole entry.
         let is_transmitting = || self.shared.handle().report.read().timeouts.is_transmitting;
         let response = deadline.run_extended(&mut receiver, expires_at, is_transmitting).await;
+        let response = match response {
+            Some(response) => response.ok(),
+            None if place.leave() => return Some(Err(deadline.unavailable())),
+            None => receiver.try_recv().ok(),
+        };
+        place.number = None;
+
         match response {
             // Sent without time to wait for it, the command would get an unknown outcome.
-            Some(Ok(None)) if deadline.remaining().is_zero() => {
-                return Some(Err(deadline.unavailable()));
-            }
-            Some(Ok(response)) => return response,
-            Some(Err(_)) => return Some(Err(deadline.unknown())),
-            None => {}
+            Some(None) if deadline.remaining().is_zero() => Some(Err(deadline.unavailable())),
+            Some(response) => response,
+            None => Some(Err(deadline.unknown())),
         }
+    }
+}
 
-        // Under the lock, the command is either submitted already, or never will be.
-        let queue = self.shared.queue();
-        receiver.close();
-        let is_waiting = number >= queue.next_number - queue.waiters.len() as u64;
-        Some(match receiver.try_recv() {
-            Ok(Some(result)) => result,
-            Err(_) if !is_waiting => Err(deadline.unknown()),
-            Ok(None) | Err(_) => Err(deadline.unavailable()),
-        })
+/// A caller's place in the queue, which the caller leaves if its future is dropped.
+struct Place<'a, S: StateMachine> {
+    shared: &'a Shared<S>,
+    /// `None` once the command is known to have left the queue.
+    number: Option<u64>,
+}
+
+impl<S: StateMachine> Place<'_, S> {
+    /// Removes the command from the queue. Returns `false` if it has been submitted already.
+    fn leave(&mut self) -> bool {
+        let Some(number) = self.number.take() else { return false };
+        bug!(CancelledCommandShared => return self.shared.queue().waiters.contains_key(&number));
+        self.shared.queue().waiters.remove(&number).is_some()
+    }
+}
+
+impl<S: StateMachine> Drop for Place<'_, S> {
+    fn drop(&mut self) {
+        self.leave();
     }
 }
 
@@ -253,12 +272,11 @@ impl<S: StateMachine> Shared<S> {
         self.handle().runtime.spawn(async move { client.propose_batch(Vec::new()).await.is_ok() });
     }
 
-    /// Adds a waiter, and returns its number.
-    fn enqueue(self: &Arc<Self>, waiter: Waiter<S::Reply>) -> u64 {
+    fn enqueue<'a>(self: &'a Arc<Self>, waiter: Waiter<S::Reply>) -> Place<'a, S> {
         let mut queue = self.queue();
         let number = queue.next_number;
         queue.next_number += 1;
-        queue.waiters.push_back(waiter);
+        queue.waiters.insert(number, waiter);
 
         let has_task = std::mem::replace(&mut queue.has_task, true);
         drop(queue);
@@ -267,7 +285,7 @@ impl<S: StateMachine> Shared<S> {
             let submitter = Submitter { shared: Arc::clone(self), is_finished: false };
             self.handle().runtime.spawn(submitter.run());
         }
-        number
+        Place { shared: self, number: Some(number) }
     }
 }
 
@@ -281,20 +299,24 @@ impl<S: StateMachine> Submitter<S> {
     async fn run(mut self) {
         loop {
             self.gather().await;
-            let mut entries = self.take_entries();
-            let Some(last) = entries.pop() else { return };
-
-            // Waiting would not make a full entry any larger.
-            for full in entries {
-                let shared = Arc::clone(&self.shared);
-                tokio::spawn(async move { shared.submit(full).await });
+            let entries = self.take_entries();
+            if entries.is_empty() {
+                return;
             }
-            self.shared.submit(last).await;
+
+            // Waiting would not make a full entry any larger, so all are submitted at once.
+            join_in_order(entries.into_iter().map(|entry| self.shared.submit(entry))).await;
         }
     }
 
-    /// Lets the callers that are ready to run add their commands.
+    /// Waits for the session, and lets the callers that are ready to run add their commands.
     async fn gather(&self) {
+        // After a failure, each caller proposes alone, and so gets its own error.
+        let client = &self.shared.client;
+        if !client.has_session() && !self.shared.queue().waiters.is_empty() {
+            _ = Box::pin(client.ensure_session()).await;
+        }
+
         let mut previous = None;
         let mut quiet_yields = 0;
         for _ in 0..YIELDS_MAX {
@@ -315,7 +337,7 @@ impl<S: StateMachine> Submitter<S> {
         let mut free_bytes = 0;
 
         let mut queue = self.shared.queue();
-        for waiter in queue.waiters.drain(..).filter(Waiter::is_waiting) {
+        for waiter in std::mem::take(&mut queue.waiters).into_values() {
             let bytes = waiter.command.len() + VARINT_BYTES_MAX;
             if bytes > free_bytes {
                 entries.push(Vec::new());
@@ -329,13 +351,6 @@ impl<S: StateMachine> Submitter<S> {
         self.is_finished = entries.is_empty();
         queue.has_task = !self.is_finished;
         entries
-    }
-}
-
-impl<R> Waiter<R> {
-    fn is_waiting(&self) -> bool {
-        bug!(CancelledCommandShared => return true);
-        !self.response.is_closed()
     }
 }
 
@@ -401,7 +416,7 @@ impl<S: StateMachine> Drop for Submitter<S> {
 
         let mut queue = self.shared.queue();
         queue.has_task = false;
-        for waiter in queue.waiters.drain(..) {
+        for waiter in std::mem::take(&mut queue.waiters).into_values() {
             _ = waiter.response.send(None);
         }
     }
@@ -411,4 +426,14 @@ async fn all_closed<T>(senders: &mut [oneshot::Sender<T>]) {
     for sender in senders {
         sender.closed().await;
     }
+}
+
+/// Runs the futures concurrently. Unlike spawned tasks, they start in the given order.
+async fn join_in_order(futures: impl Iterator<Item = impl Future<Output = ()>>) {
+    let mut futures: Vec<_> = futures.map(Box::pin).collect();
+    poll_fn(|cx| {
+        futures.retain_mut(|future| future.as_mut().poll(cx).is_pending());
+        if futures.is_empty() { Poll::Ready(()) } else { Poll::Pending }
+    })
+    .await;
 }

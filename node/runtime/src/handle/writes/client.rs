@@ -101,6 +101,13 @@ impl<S: StateMachine> Client<S> {
         self.session.current().is_some()
     }
 
+    /// Opens a session unless there is one, or waits for the caller that is opening one.
+    pub(super) async fn ensure_session(&self) -> Result<(), Error> {
+        let deadline = self.node.handle.proposal_deadline(None);
+        let opening = self.node.handle.open_client_session(&deadline);
+        self.session.open_once(&deadline, opening).await.map(drop)
+    }
+
     /// Proposes `body`, which needs this `version` of the state, under the next sequence number.
     pub(super) async fn propose_in_session(
         &self,

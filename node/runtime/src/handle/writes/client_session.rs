@@ -129,7 +129,7 @@ impl<Id: Copy + Eq> ClientSession<Id> {
     }
 
     /// Runs `opening`, unless a concurrent caller opens a session first.
-    async fn open_once(
+    pub(super) async fn open_once(
         &self,
         deadline: &Deadline,
         opening: impl Future<Output = Result<Id, Error>>,
