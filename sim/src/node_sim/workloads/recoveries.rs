@@ -103,6 +103,10 @@ impl Survivor {
     }
 }
 
+fn has_snapshot(disk: &SimDisk) -> bool {
+    Snapshots::open_checked(disk.attach()).is_ok_and(|(_, newest, _)| newest.is_some())
+}
+
 pub(super) async fn check(survivor: Survivor, mut random: Random) {
     let member = (survivor.config)().node;
     if let Err(error) = recover(survivor, &mut random).await {
@@ -144,7 +148,8 @@ async fn recover(mut survivor: Survivor, random: &mut Random) -> Result<(), Fail
         Err(RecoverError::Quorum { voters, .. }) if voters.0 == kept => return Ok(()),
         // The member has only entries, and not the state to which they apply.
         Err(RecoverError::Open(OpenError::State(_)))
-            if StateFaults::with(|faults| faults.edited.contains(&config().node)) =>
+            if StateFaults::with(|faults| faults.edited.contains(&config().node))
+                && !has_snapshot(&disk) =>
         {
             return Ok(());
         }

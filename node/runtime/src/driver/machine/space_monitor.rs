@@ -87,3 +87,32 @@ fn publish(cx: &mut Context, space: Option<DiskSpace>, snapshot_bytes: u64) {
         _ => {}
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use holm_wal::SimDisk;
+
+    const CAPACITY_BYTES: u64 = 8 << 20;
+
+    /// Measures a disk on which a file of `bytes` appears just before the listing.
+    fn measure_during_creation(bytes: u64) -> io::Result<Option<DiskSpace>> {
+        let disk = SimDisk::new(1, SimDisk::inline_runner());
+        disk.set_capacity(CAPACITY_BYTES);
+
+        let other = disk.attach();
+        measure(&*disk.attach_with(move |method, _| match method {
+            "used_bytes" => other.create("new", bytes).map(drop),
+            _ => Ok(()),
+        }))
+    }
+
+    #[test]
+    fn only_large_change_invalidates_measurement() {
+        let space = measure_during_creation(4_096).unwrap().unwrap();
+        assert_eq!(space.free_bytes + space.used_bytes, CAPACITY_BYTES);
+
+        let error = measure_during_creation(DRIFT_BYTES_MAX).unwrap_err();
+        assert_eq!(error.kind(), io::ErrorKind::Interrupted);
+    }
+}
