@@ -21,7 +21,7 @@ pub(super) const SUBJECT: Subject = Subject {
 pub(super) const CONCURRENT: ConcurrentSubject = ConcurrentSubject {
     name: SUBJECT.name,
     create: |path, writers| {
-        let engine = open_engine(path)?;
+        let engine = open_with_recycled_file(path)?;
         let next_indexes: Vec<_> = (0..writers).map(|_| AtomicU64::new(1)).collect();
 
         Ok(Box::new(move |writer, record| {
@@ -51,14 +51,30 @@ impl MessageExt for Entries {
     }
 }
 
-fn open_engine(path: &Path) -> Result<Engine> {
-    let config = Config {
+fn config(path: &Path) -> Result<Config> {
+    Ok(Config {
         dir: path.to_str().ok_or("the directory name is not UTF-8")?.to_owned(),
         // A threshold of 0 disables compression.
         batch_compression_threshold: ReadableSize(0),
         ..Config::default()
-    };
-    Ok(Engine::open(config)?)
+    })
+}
+
+/// Opens an engine whose next write goes to a file that is already written, as after a purge.
+fn open_with_recycled_file(path: &Path) -> Result<Engine> {
+    const FILE_SIZE: ReadableSize = ReadableSize::mb(32);
+
+    let engine = Engine::open(Config {
+        target_file_size: FILE_SIZE,
+        prefill_for_recycle: true,
+        prefill_limit: Some(FILE_SIZE),
+        ..config(path)?
+    })?;
+
+    // The first file is always a new one, so a group that no writer uses fills it.
+    let filler = Bytes::from(vec![0; usize::try_from(FILE_SIZE.0)?]);
+    write(&engine, GROUP - 1, &[entry(1, &filler)], Durability::Durable)?;
+    Ok(engine)
 }
 
 /// Wraps a record in a Raft entry of term 1.
@@ -78,7 +94,7 @@ fn write(engine: &Engine, group: u64, entries: &[Entry], durability: Durability)
 }
 
 fn open(path: &Path) -> Result<Box<dyn Log>> {
-    let engine = open_engine(path)?;
+    let engine = Engine::open(config(path)?)?;
     let last = engine.last_index(GROUP).unwrap_or(0);
     Ok(Box::new(Peer { engine, last, entries: Vec::new(), appended: 0 }))
 }
