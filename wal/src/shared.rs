@@ -80,15 +80,15 @@ impl SharedWal {
     /// unknown: the record may still appear in the log, and a retry may duplicate it.
     ///
     /// After [`Error::Full`], appends succeed again once there is space. After [`Error::Sync`],
-    /// [`Error::Io`] or [`Error::Poisoned`], they fail until the log is reopened. The error of a
-    /// sync reaches every thread that waited for it.
+    /// [`Error::Io`] or [`Error::Poisoned`], they may fail until the log is reopened. The error of
+    /// a sync reaches every thread that waited for it.
     pub fn append(&self, record: impl Into<Bytes>) -> Result<Index, Error> {
         let indexes = self.append_entries(&mut [unnumbered_entry(record.into())])?;
         Ok(*indexes.end())
     }
 
     /// Like [`append`](Self::append), for records that get consecutive indexes. They are not
-    /// atomic: a crash before the call returns may preserve only the first of them.
+    /// atomic: a crash before the call returns may preserve only a prefix of them.
     ///
     /// # Errors
     /// As for [`append`](Self::append).
@@ -100,12 +100,22 @@ impl SharedWal {
         self.append_entries(&mut entries.collect::<Vec<_>>())
     }
 
-    /// Discards the entries up to and including `index`, and waits until that is durable.
+    /// Discards the entries up to and including `index`, and waits until that is durable. Their
+    /// files are recycled in the background, so on a full disk an append may need a retry.
     ///
     /// # Errors
     /// As for [`Wal::compact_to`] and [`Wal::sync`].
     pub fn compact_to(&self, index: Index) -> Result<(), Error> {
         self.write_durably(|wal| wal.compact_to(index).map(drop))
+    }
+
+    /// Frees the space that the log keeps for further writes, for example after a burst. The work
+    /// continues in the background, so call this method at intervals until it returns `true`.
+    ///
+    /// # Errors
+    /// As for [`Wal::sync`].
+    pub fn release_space(&self) -> Result<bool, Error> {
+        self.write_durably(|wal| Ok(wal.release_space()))
     }
 
     /// The indexes of the durable entries. The range is empty if there are none.

@@ -2,7 +2,7 @@
 
 use crate::OPTIONS;
 use holm_raft_core::Index;
-use holm_wal::{Bytes, Disk, Error, Faults, Identity, SharedWal, SimDisk, Wal};
+use holm_wal::{Bytes, Disk, Error, Faults, Identity, Options, SharedWal, SimDisk, Wal};
 use std::sync::{Arc, Mutex, mpsc};
 use std::thread;
 
@@ -157,4 +157,19 @@ fn batches_and_compaction_are_durable_and_oversized_record_fails_alone() {
     assert_eq!(log.indexes(), Index(3)..=Index(3));
     assert_eq!(log.entry(Index(3)).unwrap().data, "c");
     assert_eq!(log.append("d").unwrap(), Index(4));
+}
+
+#[test]
+fn space_is_released_after_burst() {
+    const MIB: u64 = 1 << 20;
+
+    let disk = new_disk(1).attach();
+    let wal = Wal::create(disk.clone(), Options::default(), Identity::default()).unwrap();
+    let log = SharedWal::new(wal).unwrap();
+    let indexes = log.append_all(vec![Bytes::from(vec![7; 400_000]); 20]).unwrap();
+    log.compact_to(*indexes.end()).unwrap();
+    assert!(disk.used_bytes().unwrap() > 4 * MIB);
+
+    assert!((0..10).any(|_| log.release_space().unwrap()));
+    assert_eq!(disk.used_bytes().unwrap() / MIB, 1);
 }

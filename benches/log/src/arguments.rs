@@ -34,7 +34,7 @@ pub(crate) struct Arguments {
     /// The threads that append to one log, and share its syncs
     #[arg(long, value_delimiter = ',', default_value = "1", value_parser = count(WRITERS_MAX))]
     writers: Vec<usize>,
-    /// The duration of each case, including the preparation of its files
+    /// The duration of each case, including the preparation of its files. At least five rounds run
     #[arg(long, default_value = "5", value_parser = seconds)]
     pub(crate) seconds: Duration,
     /// Where to create the directory log-N with the results [default: target/bench]

@@ -50,9 +50,9 @@ pub enum Error {
         /// MiB of keys and replies).
         limit: &'static str,
     },
-    /// The command took effect when it was first proposed with this idempotency key, but its reply
-    /// is gone: it exceeded 1 MiB and was evicted from a full cache, or does not survive its
-    /// encoding, which the member's log output reports.
+    /// The command took effect when it was first proposed with this idempotency key or in this
+    /// session, but its reply is gone: it exceeded 1 MiB and was evicted from a full cache, or does
+    /// not survive its encoding, which the member's log output reports.
     ReplyLost,
     /// The session of a [`Client`](crate::Client) has expired. The command had no effect.
     SessionExpired,

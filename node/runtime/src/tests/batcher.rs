@@ -137,11 +137,13 @@ async fn refused_command_has_known_outcome_after_its_deadline() {
     let builder = Cluster::<Store>::new(1).builder(1).store_bytes_max(5_000);
     let batcher = ready(&builder.open(Store::default()).await.unwrap(), put(0, 0)).await;
 
-    // Both calls start, but the second one learns of its refusal only after its deadline.
+    // The large command fails the shared entry, of which `late` learns only after its deadline.
     let mut lone = pin!(batcher.propose(put(1, 1)));
-    let mut late = pin!(batcher.propose_within(TIMEOUT, put(2, 6_000)));
+    let mut late = pin!(batcher.propose_within(TIMEOUT, put(2, 1)));
+    let mut large = pin!(batcher.propose(put(3, 6_000)));
     poll_fn(|cx| {
         assert!(lone.as_mut().poll(cx).is_pending() && late.as_mut().poll(cx).is_pending());
+        assert!(large.as_mut().poll(cx).is_pending());
         Poll::Ready(())
     })
     .await;

@@ -41,9 +41,12 @@ const NEGOTIATION_PAUSE: Duration = Duration::from_secs(10);
 /// It is a [`Client`] whose callers share log entries, and so the cost of each entry and of the
 /// session. Each caller keeps its own timeout, reply and outcome. A lone caller's command is
 /// proposed at once. Others wait until the previous shared entry is applied, and then all go into
-/// the next entries. That adds at most one commit to their latency. While they wait for that, their
-/// bytes count towards [`waiting_bytes_max`](crate::Config::waiting_bytes_max). Calls that overlap
-/// take effect in no guaranteed order.
+/// the next entries. That adds at most one commit to their latency. While a command waits for that,
+/// its size and 128 bytes count towards [`waiting_bytes_max`](crate::Config::waiting_bytes_max).
+///
+/// Calls that overlap take effect in any order, so await a command before you propose one that
+/// depends on it. Keep replies small: the cluster stores all replies of the entries in flight, and
+/// its limit for them applies to all sessions together.
 ///
 /// The commands of an entry are applied like a [batch](Node::propose_batch). They have the same
 /// index, so **an index does not identify a command**. They follow one call of
