@@ -28,7 +28,7 @@ impl Harness {
     pub fn new(name: &'static str) -> Self {
         let criterion = Criterion::default()
             .with_measurement(Seconds)
-            .sample_size(10)
+            .sample_size(15)
             .nresamples(10_000)
             .warm_up_time(Duration::from_millis(100))
             .measurement_time(Duration::from_secs(3))

@@ -88,8 +88,8 @@ enum Task {
     /// Run the test data of other consensus crates against the core, random inputs against both,
     /// and openraft's log tests against the log.
     Outside,
-    /// Measure every figure of the performance page, and rewrite its tables (half an hour; needs
-    /// root, valgrind and the programs that `cluster` compares).
+    /// Measure every figure of the performance page, and rewrite its tables (45 minutes; needs
+    /// root, valgrind, perf and the programs that `cluster` compares).
     Performance {
         /// Only rewrite the tables, from the recorded results.
         #[arg(long)]

@@ -11,15 +11,13 @@ use std::process::Command;
 
 type Result<T> = std::result::Result<T, Box<dyn std::error::Error>>;
 
-/// The commit of the previous release.
-const RELEASE: &str = "b83302b";
 const SPEED: &str = "--parts speed --rounds 15 --millis 500";
 /// The names of the files of results, each with the arguments that it adds to `SPEED`.
 const SPEED_RUNS: [(&str, &str); 5] = [
     (
         "defaults",
         "--embedder-defaults --work put,read --clients 1,64,256 \
-         --subjects holm,holm,holm-other,openraft,hashicorp,floor",
+         --subjects holm,holm,openraft,hashicorp,floor",
     ),
     (
         "retries",
@@ -34,36 +32,22 @@ const SPEED_RUNS: [(&str, &str); 5] = [
     (
         "single-thread",
         "--work put,read,batch16 --clients 256 \
-         --subjects holm,holm,holm-other,openraft,holm-follower",
+         --subjects holm,holm,openraft,holm-follower",
     ),
     (
         "network",
         "--work put,read --clients 1,256 \
-         --subjects holm-http,holm-http,holm-release,openraft-tcp,etcd,redis",
+         --subjects holm-http,holm-http,openraft-tcp,etcd,redis",
     ),
 ];
 const CLUSTER_PARTS: [(&str, &str); 6] = [
     ("data", "--idle 0 --keys 200000 --rounds 5 --subjects holm-http,etcd"),
-    ("failover", "--kills 15 --subjects holm,holm-other,openraft,etcd"),
+    ("failover", "--kills 15 --subjects holm,openraft,etcd"),
     ("scale", "--scales 10000,1000000 --seconds 20"),
     ("couriers", ""),
     ("counts", "--subjects holm-http"),
-    ("idle", "--rounds 7 --subjects holm-http,holm-release,etcd"),
+    ("idle", "--rounds 7 --subjects holm-http,etcd"),
 ];
-/// Builds today's benchmark member with the library of the commit `$0`, and prints its path. That
-/// library has no batcher, which none of its runs uses.
-const BUILD_RELEASE_MEMBER: &str = r#"set -eo pipefail
-directory=target/bench/release-$0
-if [ ! -e "$directory/Cargo.toml" ]; then
-mkdir -p "$directory"
-git archive "$0" | tar x -C "$directory"
-sed -i 's|^members = \[|& "benches/member",|' "$directory/Cargo.toml"
-fi
-cp -pr benches/member "$directory/benches"
-cd "$directory"
-sed -i 's/::Batcher</::Client</; s/node.batcher()/node.client()/' benches/member/src/embedded.rs
-cargo build --release -p holm-bench-member --features holm --target-dir target
-echo "$directory/target/release/holm-bench-member""#;
 const VERSIONS: &str = r#"echo component,version
 echo "machine,$(nproc) cores of$(grep -m1 'model name' /proc/cpuinfo | cut -d: -f2)"
 echo "system,Linux $(uname -r | cut -d- -f1) with $(findmnt -no FSTYPE -T .)"
@@ -75,7 +59,6 @@ echo "journal of the file system,$journal"
 queue=$(dirname "$(ls /sys/class/block/"$device"/{.,..}/queue/fua 2>/dev/null | head -1)")
 [ "$(cat "$queue/fua")" = 1 ] && fua=with || fua=without
 echo "write cache of the disk,$(cat "$queue/write_cache") $fua FUA"
-echo "release,$("$HOLM_RELEASE" --version | head -1 | cut -d' ' -f1,2)"
 for crate in openraft raft-engine okaywal walrus-rust commitlog raft-log fjall redb; do
 echo "$crate,$(grep -A1 "name = .$crate.$" benches/peers/Cargo.lock | tail -1 | cut -d\" -f2)"
 done
@@ -135,19 +118,14 @@ fn measure(only: &[String]) -> Result<()> {
     }
     let is_selected = |name: &str| only.is_empty() || only.iter().any(|only| only == name);
 
-    std::env::var_os("HOLM_RELEASE")
-        .ok_or("set HOLM_RELEASE to the binary of the previous release")?;
     let result = |name: &str| format!("benches/results/{name}.csv");
     let keep = |from: &str, to: &str| fs::copy(format!("target/bench/{from}.csv"), result(to));
 
     fs::create_dir_all("benches/results")?;
     fs::write(result("versions"), output("bash", &["-c", VERSIONS])? + "\n")?;
 
-    eprintln!("building the benchmark's member with {RELEASE}, which takes some minutes at first");
-    let release = output("bash", &["-c", BUILD_RELEASE_MEMBER, RELEASE])?;
     for (name, arguments) in runs().filter(|(name, _)| is_selected(name)) {
-        let arguments = arguments.split_whitespace().chain(["--other", &release]);
-        cluster(&arguments.map(Into::into).collect::<Vec<_>>())?;
+        cluster(&arguments.split_whitespace().map(Into::into).collect::<Vec<_>>())?;
         keep("cluster", name)?;
         if *name == "defaults" {
             fs::copy("target/bench/cluster.svg", "docs/cluster-throughput.svg")?;
