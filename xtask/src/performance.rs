@@ -66,6 +66,9 @@ echo "Redis,$(redis-server --version | grep -o 'v=[0-9.]*' | cut -c3-)"
 echo "etcd,$(etcd --version | head -1 | cut -d' ' -f3)"
 echo "hashicorp/raft,$(dpkg-query -Wf '${Version}' golang-github-hashicorp-raft-dev)""#;
 
+/// The subjects that only show the noise. They stay in the files, but get no rows.
+const CONTROL: &str = "control:";
+
 // The columns of a file of figures.
 const CASE: usize = 0;
 const SUBJECT: usize = 1;
@@ -178,6 +181,7 @@ fn pivot(text: &str, prefix: &str, unit: Option<&str>) -> Vec<Vec<String>> {
     let mut figures: Vec<_> = text.lines().skip(1).map(cells).collect();
     figures.retain(|figure| {
         figure[CASE].starts_with(prefix)
+            && !figure[SUBJECT].starts_with(CONTROL)
             && unit.is_none_or(|units| units.split(" + ").any(|unit| figure[UNIT] == unit))
     });
     let unit = unit.filter(|units| !units.contains('+'));
