@@ -110,7 +110,8 @@ pub struct Limits {
     /// The maximum size of a control message
     /// ([`Transport::send_control`](crate::Transport::send_control)), in bytes. Default: 64 KiB.
     pub note_bytes_max: usize,
-    /// The maximum number of messages queued for one link, per priority class. Default: 4,096.
+    /// The maximum number of messages queued for one link, in each of five priority classes:
+    /// urgent, bulk, snapshot, urgent relayed, and other relayed. Default: 4,096.
     pub queue_frames_max: usize,
     /// The maximum number of bytes queued for one link, per priority class. Must exceed
     /// `message_bytes_max` and `note_bytes_max` by the frame overhead (48 bytes). Default: 128 MiB.
@@ -118,10 +119,12 @@ pub struct Limits {
     /// Frames are batched into one write up to this many bytes. Default: 128 KiB.
     pub write_batch_bytes: usize,
     /// The maximum number of received messages, from all peers together, that wait for the
-    /// application. Default: 4,096.
+    /// application. Each may keep a read buffer of 64 KiB alive, or one of 256 KiB while large
+    /// frames arrive. Default: 4,096.
     pub inbound_frames_max: usize,
     /// The maximum number of accepted connections with a pending handshake. A further connection
-    /// evicts the oldest one. Default: 64.
+    /// evicts the oldest one. Each has a read buffer of 64 KiB, so with the default,
+    /// unauthenticated connections take at most 5 MiB, however many connect. Default: 64.
     pub handshakes_max: usize,
     /// The maximum number of pending handshakes from one remote address; at most `handshakes_max`.
     /// Default: 16.
@@ -153,19 +156,35 @@ pub(crate) const TIMEOUT_FACTOR_MAX: u32 = 16;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Timing {
     /// The timeout for resolving a peer's name and connecting to it. Default: 1 s.
+    ///
+    /// The next attempt then starts, but one attempt per address keeps running for up to sixteen
+    /// times as long, in case the link is merely slow.
     pub connect_timeout: Duration,
     /// The timeout for the handshake. If two connections to one peer exist, this is also the time
-    /// for which the discarded connection is still read. Default: 1 s.
+    /// for which the discarded connection is still read, or four round trips if that is longer.
+    /// Default: 1 s.
+    ///
+    /// A dialler allows at least four times the duration of connecting, and doubles the timeout
+    /// after each expiry. An acceptor and a non-member allow sixteen times this value, because they
+    /// don't know the link's latency.
     pub hello_timeout: Duration,
     /// The upper bound of the delay before the first redial. The bound doubles after each failed
     /// dial. Default: 20 ms.
     pub backoff_min: Duration,
-    /// The maximum delay between two dials. Default: 1 s.
+    /// The maximum delay between two dials. After a refused handshake, it grows to four times the
+    /// duration of that handshake. Default: 1 s.
     pub backoff_max: Duration,
     /// The interval between keepalive pings. Default: 500 ms.
+    ///
+    /// With more than three members, a path in use is pinged at twice this interval. An idle path
+    /// waits for two intervals per member beyond the third, so that a member's idle traffic does
+    /// not grow with the cluster. On a direct connection, that growth ends at 30 s.
     pub keepalive_interval: Duration,
     /// A link that receives nothing for this long is considered dead. Must be greater than
     /// `keepalive_interval`. Default: 2 s.
+    ///
+    /// The difference between the two is the time that a pong may take. It grows to four round
+    /// trips on a slow link, and is added to the actual interval between pings.
     pub keepalive_timeout: Duration,
 }
 

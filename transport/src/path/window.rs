@@ -9,11 +9,15 @@
 //!   by a quarter if the path was recently saturated.
 //! - Otherwise the window is the data that the path delivers in a round trip plus the target.
 //! - While the delivery rate keeps reaching new highs, the window of a long path doubles despite a
-//!   delay, which then stems from TCP's own slow start.
+//!   delay, which then stems from TCP's own slow start. Urgent frames may then wait for up to one
+//!   round trip.
 //! - The data is paced over the round trip, and is split into fragments that each take about
 //!   50 ms to transmit.
 //! - If the delay persists, the sender drains the path and measures the unloaded path again,
 //!   because the cause may be a longer route or other traffic.
+//!
+//! On a saturated thin link, an urgent frame thus waits for the target delay and a fragment or two.
+//! If a fast link suddenly becomes slow, urgent frames wait once for the data in flight.
 
 use crate::path::PathKind;
 use std::collections::VecDeque;
@@ -26,7 +30,8 @@ const ROUND_TRIP_TARGET_DIVISOR: u32 = 8;
 /// The factor by which the target is higher on a route through relays. Relays forward urgent frames
 /// first, and each link of the route has a window of its own.
 const RELAYED_TARGET_FACTOR: u32 = 6;
-/// The transmission time of one fragment.
+/// The transmission time of one fragment. Smaller fragments would delay urgent frames less, but
+/// would cost too much in headers and probes.
 const FRAGMENT_TIME: Duration = Duration::from_millis(50);
 /// The same on a route through relays, where each fragment has more overhead.
 const RELAYED_FRAGMENT_TIME: Duration = Duration::from_millis(65);
