@@ -47,8 +47,8 @@ use std::time::Duration;
 /// transfer, backup or verification. Reject an invalid command in the reply, never with an error,
 /// which would stop every member.
 ///
-/// Test an implementation with `holm_sim::check_durable`. The repository's `examples/sqlite` is a
-/// complete one.
+/// Test an implementation with `holm_sim::check_durable`. The repository's
+/// `node/examples/bank.rs` and `examples/sqlite` are complete ones.
 ///
 /// # Differences between databases
 ///

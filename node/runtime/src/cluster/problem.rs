@@ -16,13 +16,16 @@ use std::fmt;
 #[non_exhaustive]
 pub enum StateProblem {
     /// The state machine does not get through its work: one of its methods, or the closure of a
-    /// read, hangs or is too slow.
+    /// read, has not returned for 5 s.
     Stalled,
     /// The state machine has been loading a snapshot for several seconds.
     Loading,
-    /// The database could not be saved for another member, for this reason.
+    /// The database could not be saved for another member, for this reason: `save` has failed in
+    /// the last minute, or has neither written nor flushed for 5 minutes. The member still serves
+    /// requests.
     CannotSave(String),
-    /// The database lacks data that the log can't provide, so the member fetches a copy.
+    /// The database lacks data that the log can't provide, so the member fetches a copy. The
+    /// database was deleted or reverted, or its `sync` is not durable.
     DatabaseLost,
     /// The member's snapshots keep failing for this reason, so its log grows. It still serves
     /// requests, and may lead.
