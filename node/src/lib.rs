@@ -103,6 +103,28 @@
 //!
 //! The repository's `docs/guide/tutorial.md` continues with a crash and a fourth member.
 //!
+//! # Programs that are not async
+//!
+//! Run the member on a multi-threaded tokio runtime, because a current-thread runtime would run it
+//! only during `block_on`:
+//!
+//! ```
+//! fn run<S: holm::StateMachine>(state: S, command: S::Command) -> holm::StateResult<()> {
+//!     let runtime =
+//!         tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build()?;
+//!     let builder = holm::NodeBuilder::from_dir("cluster/node1")?;
+//!     let node = runtime.block_on(builder.form_if_new(true).join_if_formed(true).open(state))?;
+//!
+//!     runtime.block_on(node.propose(command))?; // or `runtime.handle().block_on`
+//!
+//!     runtime.block_on(node.shutdown());
+//!     Ok(())
+//! }
+//! ```
+//!
+//! Under another executor, call tokio's `Handle::enter` on each thread that polls Holm's futures.
+//! Without that, `propose` panics after it has sent the command.
+//!
 //! # Where to find what
 //!
 //! | task | see |
@@ -133,9 +155,11 @@
 //! - `admin`: the administrative HTTP API for your own state machine, without the command line.
 //!   Includes `Remote` and the routing of `rendezvous::http`. Requires a C compiler.
 //! - `axum`: the session layer for axum.
-//! - `stream`: [`Watch`] implements the trait `Stream` of `futures`. Included in `admin`.
+//! - `stream`: [`Watch`] and [`events::Subscription`] implement the trait `Stream` of `futures`.
+//!   Included in `admin`.
 //! - `testing`: a test cluster in virtual time. Enable it under `[dev-dependencies]`.
-//! - `zstd`: faster snapshot compression with zstd's C library. Requires a C compiler.
+//! - `zstd`: faster snapshot compression with zstd's C library, for states above about 100 MB.
+//!   Requires a C compiler.
 #![forbid(unsafe_code)]
 
 #[cfg(feature = "admin")]
@@ -222,6 +246,35 @@ pub mod env {
     //! deterministic simulation, pass an [`Environment`] to
     //! [`NodeBuilder::environment`](crate::NodeBuilder::environment). For only a tunnel or a disk,
     //! use [`network`](crate::NodeBuilder::network) or [`disk`](crate::NodeBuilder::disk).
+    //!
+    //! # Your own tunnel
+    //!
+    //! If your machines already talk through mutual TLS or another tunnel, implement `Network` for
+    //! it, and pass that to each start:
+    //!
+    //! ```
+    //! use holm::env::Network;
+    //! use holm::join::{JoinOptions, JoinTicket};
+    //! use holm::{NodeBuilder, StateMachine, StateResult};
+    //! use std::sync::Arc;
+    //!
+    //! fn founder<S: StateMachine>(tunnel: Arc<dyn Network>) -> StateResult<NodeBuilder<S>> {
+    //!     Ok(NodeBuilder::from_dir("cluster/node1")?.network(tunnel))
+    //! }
+    //!
+    //! async fn joiner<S: StateMachine>(
+    //!     tunnel: Arc<dyn Network>,
+    //!     ticket: &JoinTicket,
+    //! ) -> StateResult<NodeBuilder<S>> {
+    //!     let options = JoinOptions::new(["hub:7600"]).with_network(tunnel);
+    //!     Ok(NodeBuilder::join("cluster/node4", ticket, options).await?)
+    //! }
+    //! ```
+    //!
+    //! # Your own disk
+    //!
+    //! Implement `Disk`, for example to encrypt the log and the snapshots. Pass it to each start,
+    //! and to [`JoinOptions::with_disk`](crate::join::JoinOptions::with_disk) for a join.
 
     #[doc(inline)]
     pub use holm_runtime::{
@@ -321,6 +374,16 @@ pub mod members {
 pub mod rpc {
     //! Calls between the applications on two members, over the cluster's own links. See
     //! [`Node::call`](crate::Node::call) and [`Node::serve_calls`](crate::Node::serve_calls).
+    //!
+    //! ```
+    //! async fn echo(node: holm::Node<impl holm::StateMachine>) {
+    //!     let mut calls = node.serve_calls().await;
+    //!     while let Some(call) = calls.recv().await {
+    //!         println!("a call from {:?}", call.id.caller());
+    //!         node.respond_to_call(call.id, call.request).await;
+    //!     }
+    //! }
+    //! ```
 
     #[doc(inline)]
     pub use holm_runtime::driver::{CallError, CallId, Cancellation, IncomingCall};
@@ -336,6 +399,11 @@ pub mod status {
     //! the counters and histograms in [`Metrics`]. [`Node::verify`](crate::Node::verify) compares
     //! the members' states, and returns a [`Verification`].
     //! [`Node::versions`](crate::Node::versions) lists their builds.
+    //!
+    //! A member logs through `tracing`. `apply` and the closures of reads run in the span `member`,
+    //! whose field `node` is the member's id.
+    //!
+    //! [`Status`] and [`Metrics`] implement `Serialize`, whichever features are enabled.
 
     #[doc(inline)]
     pub use holm_runtime::handle::{MemberVersion, Versions};

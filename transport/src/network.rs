@@ -29,6 +29,9 @@ pub type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = io::Result<T>> + Send + 
 pub trait Network: fmt::Debug + Send + Sync {
     /// Connects to `address` (`host:port`), resolving the name on every call. Dropping the future
     /// cancels the attempt.
+    ///
+    /// The address is a member's, from the topology. Its host can be any name that this network
+    /// knows.
     fn dial(&self, address: &str) -> BoxFuture<'_, Stream>;
 
     /// Like [`dial`](Self::dial), but also receives the number of earlier failed attempts. If a
@@ -41,6 +44,8 @@ pub trait Network: fmt::Debug + Send + Sync {
 
     /// Listens on `address` (`host:port`). Fails with [`io::ErrorKind::NotFound`] if the name does
     /// not resolve yet, in which case the caller may retry.
+    ///
+    /// A member without an address never calls this method.
     fn listen(&self, address: &str) -> BoxFuture<'_, Listener>;
 
     /// Returns whether `listen` understands the host `*`. Otherwise it gets the member's own name.
@@ -104,6 +109,8 @@ impl RelayedFrame {
 pub trait Accept: fmt::Debug + Send {
     /// Waits for the next connection. The future must be cancel-safe: dropping it loses no
     /// connection.
+    ///
+    /// Run TLS handshakes in their own tasks, so that a silent peer delays no other.
     fn accept(&mut self) -> BoxFuture<'_, Stream>;
 
     /// Returns a second listener for the same connections, for a clone of a member's configuration.
@@ -124,7 +131,7 @@ pub trait Accept: fmt::Debug + Send {
 /// A boxed listener that is bound to an address.
 pub type Listener = Box<dyn Accept>;
 
-/// One connection: a byte stream in each direction.
+/// One connection: a byte stream in each direction, as from `tokio::io::split`.
 pub struct Stream {
     /// Reads from the other end.
     pub reader: Box<dyn AsyncRead + Send + Unpin>,

@@ -49,7 +49,18 @@ pub type StateResult<T> = Result<T, Box<dyn std::error::Error + Send + Sync>>;
 /// # Encoding and upgrades
 ///
 /// Commands, replies and snapshots are encoded with [postcard](https://docs.rs/postcard), which is
-/// not self-describing. Serde's `flatten`, `tag`, `untagged` and `skip_serializing_if` do not work.
+/// not self-describing.
+///
+/// - Postcard can't decode `serde_json::Value`, or types with serde's `tag`, `untagged` or
+///   `flatten`.
+/// - It misreads a value that omits a field through `skip_serializing_if`, `skip_serializing` or
+///   `skip_deserializing`. It also misreads the variants that follow one with `skip`.
+/// - A `deserialize_with` that normalizes a value changes it, so normalize the value before you
+///   propose it.
+///
+/// Convert such types to plain ones, or carry them as JSON text in a string. Floats in that text
+/// need the feature `float_roundtrip` of `serde_json`.
+///
 /// During an upgrade, old and new builds share a log and exchange snapshots. Never remove or
 /// reorder variants and fields. For any addition, raise [`STATE_VERSION`](Self::STATE_VERSION).
 /// Append a new command as the last variant, and declare it in
@@ -64,8 +75,9 @@ pub type StateResult<T> = Result<T, Box<dyn std::error::Error + Send + Sync>>;
 /// - For a snapshot, the member reports a problem, keeps the log, and tries again after a minute.
 /// - A reply still reaches a local caller. A retry or a `Remote` gets `Error::ReplyLost`.
 ///
-/// The check can't see a field with serde's `skip`. Such a field survives a restart only until the
-/// first snapshot, so `restore` must compute it again.
+/// The check can't see a field with serde's `skip`. In a command or a cookie, such a field always
+/// arrives with its default. In the state, it survives a restart only until the first snapshot, so
+/// `restore` must compute it again.
 ///
 /// # Example
 ///
@@ -138,12 +150,31 @@ pub trait StateMachine: Send + 'static {
     /// default, a new cluster reaches its founders' common version before it serves anything.
     /// A member whose build is too old for the cluster stops.
     /// From version 1 on, so does a member that leaves bytes of a command or a snapshot undecoded.
+    /// At version 0, such a member only logs an error.
+    ///
+    /// The *founders* are the members that form a new, imported or restored cluster.
+    ///
+    /// - If a founder fails after the formation, its version still counts, and any quorum can
+    ///   proceed.
+    /// - If no running member has seen a founder, as after a restore, the leader waits for 2 s, or
+    ///   longer on slow links. It then proceeds without that founder's version.
+    ///   That founder stops if its build is too old.
+    /// - If a founder has `upgrade_automatically(false)`, the cluster serves at version 0, or at
+    ///   the version of its data, until `Node::raise_version` is called.
+    ///
+    /// Snapshots, [`hash_state`](Self::hash_state) and [`on_new_epoch`](Self::on_new_epoch) may
+    /// still see the state before that first upgrade.
     const STATE_VERSION: u32 = 0;
 
     /// A name for this state machine, such as `"inventory"`. Members with different names refuse
     /// each other, and a storage refuses another name than it has recorded. The default, no name,
     /// matches every name except that of the built-in store. A rolling upgrade can therefore add or
     /// remove a name, but not change it in one step.
+    ///
+    /// Imports, backups, restores and recoveries keep the name. A backup has no name if it is of
+    /// the built-in store, involves an older version of Holm, or was downloaded without the header
+    /// `Holm-Backup-Format: 2`, which `holm backup` and the web page send.
+    /// The first program that loads such data claims the storage.
     const STATE_NAME: &'static str = "";
 
     /// Applies one committed command and returns its reply. Must be deterministic.

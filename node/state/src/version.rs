@@ -24,8 +24,8 @@ std::thread_local! {
 /// refuses each command and each snapshot in which the field is set.
 ///
 /// Outside Holm, and in the JSON of the HTTP API, the field is encoded like any other. In JSON text
-/// that your own `Serialize` writes, an omitted field is `null`. Add serde's `default`, so that
-/// older JSON can lack the field.
+/// that your own `Serialize` writes, an omitted field is `null`, so the old build must ignore
+/// unknown fields. Add serde's `default`, so that older JSON can lack the field.
 ///
 /// ```
 /// # use holm_state as holm;
@@ -36,6 +36,17 @@ std::thread_local! {
 ///     limit: u64,
 /// }
 /// ```
+///
+/// # If you forgot to raise the version
+///
+/// If `apply` has already set the field, no snapshot can keep it. To save its values:
+///
+/// 1. Raise `STATE_VERSION`, and keep `on_upgrade` from overwriting the field.
+/// 2. Restart each member only once until `Node::version` has risen, because snapshots omit the
+///    field until then. A member that has taken such a snapshot takes another directly after the
+///    upgrade.
+/// 3. Call `Node::verify`, and rebuild each member that differs. A member that has received a
+///    snapshot before the upgrade has lost the field.
 #[derive(Debug)]
 #[non_exhaustive]
 pub struct Since<const VERSION: u32>;

@@ -253,12 +253,18 @@ impl<S: StateMachine> NodeBuilder<S> {
     }
 
     /// Connects to the other members through `network`, such as your own mutual TLS. Default: TCP.
+    ///
+    /// Holm still encrypts its links inside such a tunnel, because a member that relays messages
+    /// would otherwise see the data. The HTTP API and `Remote` don't use `network`.
     pub fn network(mut self, network: Arc<dyn Network>) -> Self {
         self.options.custom.network = Some(network);
         self
     }
 
     /// Stores the log and the snapshots on `disk`. Default: as in [`Config::storage`].
+    ///
+    /// The disk's syncs must be durable. The keys and the settings stay in the member's directory.
+    /// Commands such as `holm recover` can't read such a disk.
     pub fn disk(mut self, disk: Arc<dyn Disk>) -> Self {
         self.options.custom.disk = Some(disk);
         self
@@ -303,6 +309,13 @@ impl<S: StateMachine> NodeBuilder<S> {
     /// Starts the member. `state` is the initial state of a new cluster, and an existing one keeps
     /// its own. Returns once the storage is recovered and the member is listening. The member may
     /// not have contacted its peers yet.
+    ///
+    /// For a state in memory, each member stores the state that it first opened with. If a later
+    /// build passes another, the member calls `restore` with the stored one. A new member compares
+    /// its state with the cluster's initial state by `hash_state`. If they differ, it fetches the
+    /// current state from a peer, and reports the problem `Loading` if that takes over 5 s. Until
+    /// it has that state, a [`Recovery`](crate::Recovery) from the member is refused, if the member
+    /// has stored an initial state of its own.
     ///
     /// A corrupt log is repaired. If only other members have intact copies of the corrupt entries,
     /// this method may wait for one of those members. If the member has no peers to get the entries

@@ -58,6 +58,8 @@ pub enum StateComparison {
     /// majority, both sides differ.
     Differs,
     /// The hash proves nothing, because of a different build or the order of the state's parts.
+    /// Two builds are different if they differ in `STATE_VERSION`, in their version of Holm, or in
+    /// the fields of a struct.
     NotComparable,
     /// The member has provided no hash.
     Unavailable,

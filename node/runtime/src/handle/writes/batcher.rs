@@ -43,6 +43,7 @@ const NEGOTIATION_PAUSE: Duration = Duration::from_secs(10);
 /// proposed at once. Others wait until the previous shared entry is applied, and then all go into
 /// the next entries. That adds at most one commit to their latency. While a command waits for that,
 /// its size and 128 bytes count towards [`waiting_bytes_max`](crate::Config::waiting_bytes_max).
+/// Beyond that limit, calls fail with [`Error::Busy`].
 ///
 /// Calls that overlap take effect in any order, so await a command before you propose one that
 /// depends on it. Keep replies small: the cluster stores all replies of the entries in flight, and
@@ -56,6 +57,25 @@ const NEGOTIATION_PAUSE: Duration = Duration::from_secs(10);
 /// that, while the member knows no leader, and until the cluster has had its first batch. The first
 /// overlap of two callers appends an empty batch if every member supports batches, and a member
 /// without that support is then refused.
+///
+/// ```
+/// # extern crate holm_runtime as holm;
+/// use holm::store::{Command, Store};
+///
+/// async fn count_visits(batcher: &holm::Batcher<Store>) -> holm::StateResult<()> {
+///     let mut tasks = Vec::new();
+///     for _ in 0..100 {
+///         let batcher = batcher.clone();
+///         let command = Command::Add { name: "visits".into(), by: 1 };
+///         tasks.push(tokio::spawn(async move { batcher.propose(command).await }));
+///     }
+///
+///     for task in tasks {
+///         task.await??;
+///     }
+///     Ok(())
+/// }
+/// ```
 pub struct Batcher<S: StateMachine> {
     shared: Arc<Shared<S>>,
 }
@@ -128,8 +148,8 @@ impl<S: StateMachine> Batcher<S> {
     }
 
     /// Proposes a command and waits until the batcher's member has applied it. If the future is
-    /// dropped before the command's entry is submitted, the command has no effect. Afterwards it
-    /// may still take effect, at most once.
+    /// dropped or times out before the command's entry is submitted, the command has no effect.
+    /// Afterwards it may still take effect, at most once.
     ///
     /// # Errors
     /// As for [`Client::propose`]. An error that one command causes reaches only its caller,

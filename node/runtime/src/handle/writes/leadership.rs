@@ -50,6 +50,35 @@ impl<S: StateMachine> Node<S> {
     /// no timeout: on a member that is never elected, the future stays pending. Dropping the future
     /// has no effect on the member.
     ///
+    /// Run a loop like this one on every member:
+    ///
+    /// ```
+    /// # extern crate holm_runtime as holm;
+    /// use holm::{Error, Node, StateMachine};
+    ///
+    /// const INTERVAL: std::time::Duration = std::time::Duration::from_secs(1);
+    ///
+    /// async fn count(node: Node<impl StateMachine<Command = i64>>) -> Result<(), Error> {
+    ///     loop {
+    ///         let leadership = node.lead().await?;
+    ///
+    ///         let work = async {
+    ///             loop {
+    ///                 tokio::time::sleep(INTERVAL).await;
+    ///                 if let Err(error) = leadership.propose(1).await {
+    ///                     break error;
+    ///                 }
+    ///             }
+    ///         };
+    ///
+    ///         tokio::select! {
+    ///             () = leadership.ended() => {}
+    ///             error = work => eprintln!("the work starts again: {error}"),
+    ///         }
+    ///     }
+    /// }
+    /// ```
+    ///
     /// # Errors
     /// [`Error::Stopped`].
     pub async fn lead(&self) -> Result<Leadership<S>, Error> {
