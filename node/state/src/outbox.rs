@@ -40,6 +40,19 @@ const DEFAULT_CAPACITY_EVENTS: usize = 10_000;
 /// outbox.acknowledge(position);
 /// assert_eq!(outbox.pending(), 1);
 /// ```
+///
+/// # In a database
+///
+/// A [`DurableStateMachine`](crate::DurableStateMachine) keeps its outbox in a field, and writes
+/// each change to the database in the same transaction. Consumers see an event only after its
+/// commit.
+///
+/// - After `push`, insert a row with the returned position and the event.
+/// - In `commit`, store [`without_events`](Self::without_events), encoded with serde. Delete the
+///   rows before the first position of [`iter`](Self::iter).
+/// - On opening, and in `load`, decode the stored value, and pass the rows to
+///   [`with_events`](Self::with_events).
+/// - In `save` and `hash_state`, include the stored value and the rows.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(bound(deserialize = "E: Clone + Deserialize<'de>"))]
 pub struct Outbox<E> {
@@ -144,7 +157,9 @@ impl<E> Outbox<E> {
     /// Continues the positions above `floor`. **Call this method from
     /// [`StateMachine::on_new_epoch`](crate::StateMachine::on_new_epoch).** Otherwise new events
     /// reuse the positions of those that a restore or recovery has lost, and consumers mistake them
-    /// for duplicates. Retained events keep their positions.
+    /// for duplicates. A member that consumes such an outbox logs a warning.
+    ///
+    /// Retained events keep their positions.
     pub fn on_new_epoch(&mut self, floor: u64) {
         bug!(OutboxReusesPositions => return);
         self.floor = self.floor.max(floor);

@@ -65,11 +65,14 @@ impl Gap {
 #[serde(rename_all = "snake_case")]
 #[non_exhaustive]
 pub enum GapCause {
-    /// The consumer has fallen behind by more than the outbox's capacity.
+    /// The consumer has fallen behind by more than the outbox's capacity. The events continue with
+    /// the oldest retained one.
     Overflow,
-    /// A restore or a disaster recovery has undone events that the consumer has seen.
+    /// A restore or a disaster recovery has undone events that the consumer has seen. The events
+    /// continue with the new epoch's first one.
     NewEpoch,
-    /// The cluster has not reached the position, which may be from another cluster or outbox.
+    /// The cluster has not reached the position, which may be from another cluster or outbox. The
+    /// events continue with the oldest retained one.
     UnknownPosition,
 }
 

@@ -44,7 +44,8 @@ impl<S: StateMachine> Node<S> {
     /// member has caught up with the leader.
     ///
     /// A subscription writes nothing, and never holds up commands. A subscriber that falls behind
-    /// by more than the outbox's capacity receives a [`Gap`].
+    /// by more than the outbox's capacity receives a [`Gap`]. A stalled subscriber keeps one
+    /// version of the outbox in memory.
     ///
     /// # Errors
     /// As for [`watch`](Self::watch), because each subscription is a watch.
