@@ -46,6 +46,10 @@ type StateFactory<S> = Box<dyn FnMut(&InnerCluster<S>, u64) -> S + Send + Sync>;
 /// after the same entry, unless the test has called [`Node::verify`]. It also panics if a snapshot
 /// would not have restored such a state. [`allow_divergence`](ClusterBuilder::allow_divergence)
 /// turns both checks off.
+///
+/// Both checks see the state only through `snapshot`, and ignore the order of its parts. If the
+/// snapshot is a string of bytes, implement [`hash_state`](StateMachine::hash_state). A large state
+/// is checked after only some of the entries, and in a short test also at the end.
 pub struct Cluster<S: StateMachine> {
     inner: InnerCluster<S>,
     new_state: StateFactory<S>,

@@ -47,7 +47,9 @@ impl<S: StateMachine> CommandApi<S> {
 
     /// Like [`with_filter`](Self::with_filter), but `is_allowed` also sees the caller, and may
     /// change the command, for example to name the caller in an audit trail. It runs again for each
-    /// retry, and must then make the same change.
+    /// retry, and must then make the same change. In particular, it must not write the time into
+    /// the command, because a retry with an idempotency key would then get `422`. Use log time in
+    /// `apply` instead.
     #[must_use]
     pub fn with_caller_filter(
         self,

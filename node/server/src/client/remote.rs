@@ -154,6 +154,11 @@ impl<S: StateMachine> Remote<S> {
     /// # Errors
     /// After [`Error::Unknown`], the command may or may not take effect. After
     /// [`Error::ReplyLost`], it has taken effect. After any other error, it never takes effect.
+    ///
+    /// The error covers all attempts: once one of them may have reached the log, a later refusal
+    /// does not change the outcome. `ReplyLost` also results if the reply is too large, or does not
+    /// decode as this client's type. [`Error::Witness`] means that the only endpoint is the
+    /// witness.
     pub async fn propose(&self, command: S::Command) -> Result<Applied<S::Reply>, Error> {
         self.check_settings()?;
         let required_version = S::required_version(&command);
