@@ -189,9 +189,14 @@ const AFTER_HELP: &str = "\
 Exit codes:
   0  success, or `serve` was stopped by a signal
   1  failed or rejected; the reason is printed to standard error
-  2  invalid command line or configuration
-  3  `serve` only: the member stopped because its disk failed
+  2  invalid command line or configuration, or a data directory of another member or cluster
+  3  `serve` only: the member stopped because its disk failed or its log is unusable
   4  `serve` only: the member stopped because it was removed from the cluster
+
+On SIGINT, SIGTERM or SIGHUP, every command but `serve` cleans up and then dies of the signal, so
+that Ctrl-C also stops a calling script. Shells report 128 + N for signal N, and process 1 of a
+container exits with that code. As process 1, all commands also stop on SIGQUIT. A signal that was
+ignored at the start, as under nohup, stays ignored.
 
 Flags override environment variables, which override the configuration file. NO_COLOR=1 turns
 colours off.

@@ -44,7 +44,18 @@ Examples:
   HOLM_LOG=debug holm serve --config harbour/node1/holm.toml --http 127.0.0.1:8080
 
 SIGTERM and SIGINT shut the member down gracefully; a second signal exits immediately. SIGHUP
-reloads the secrets, tokens and certificates.";
+reloads the secrets, tokens and certificates, but acts like SIGTERM if the member's terminal has
+closed.
+
+A member with data resumes, but fails with --bootstrap. If its storage is empty and the cluster
+exists already, it also fails with --bootstrap, and otherwise waits to be added or replaced.
+
+With --check, the exit code is the one that a start would return, except that a corrupt log gives
+code 3 even if the member could repair it. For the data of another program that embeds Holm, the
+check verifies the log and the snapshots' checksums.
+
+With --dev, the member accepts no other members. If it is killed, the next such member deletes its
+temporary data.";
 
 #[derive(Args)]
 pub(super) struct ServeArgs {
