@@ -35,7 +35,14 @@ Examples:
   holm init --dir harbour --site north --site south --witness cloud.example.com
   holm init --dir harbour --site north=10.1.0.1,10.1.0.2 --site south=10.2.0.1,10.2.0.2 \\
       --witness cloud.example.com
-  holm init --dir harbour --members 4 --witness              (two sites on this machine)";
+  holm init --dir harbour --members 4 --witness              (two sites on this machine)
+
+With --tls, a name for --host may begin with `*.`. A witness gets neither a certificate nor the
+token, and serves plain HTTP on loopback. To use another HTTPS port, change `http` in the member's
+holm.toml, and HOLM_ENDPOINT in client/env.sh. If you move client/, source that script from bash or
+zsh, or from its own directory.
+
+Members that share a machine get HTTP ports that count up from 7681.";
 
 #[derive(Args)]
 #[command(group(

@@ -35,7 +35,18 @@ Examples:
   holm serve --config /etc/holm/node4/holm.toml
 
 The new member gets the cluster's tokens and client CAs. To serve HTTPS, first put tls.pem and
-tls.key from `holm cert new` into --dir, and pass --http.";
+tls.key from `holm cert new` into --dir, and pass --http. With your own CA, use the same file names.
+If the cluster uses TLS and the files are missing, the member refuses to start until they exist.
+Only on loopback, and without client certificates, does it serve plain HTTP instead, and it still
+requires a token.
+
+The settings auth = \"off\" and tls = \"off\" are never copied, and a witness gets no access rules.
+The new member has no authentication only if no connected data member has any. The command names the
+disconnected members, which it can't check.
+
+A member that serves no HTTP API, or is older than 0.1.4, reports no rules. Unless another member
+has authentication, the command then copies nothing, and warns. A compromised witness can pose as an
+older member, so always heed that warning.";
 
 const TOPOLOGY_REMINDER: &str = "Run `holm topology --update FILE` on the other members' topology files, \
     because a restore takes its members from them.\n";

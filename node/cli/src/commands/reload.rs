@@ -11,6 +11,12 @@ use std::time::Duration;
 pub(super) const EXAMPLES: &str = "\
 The member must run with HOLM_RELOAD_SOCKET, which the systemd unit and the container image set.
 
+The member rejects a reload in which a removal would widen permissions:
+  * It removes the last token, even if the member has client certificates or auth = \"off\". Add
+    another token in the same reload.
+  * It removes the whole `prefixes` or `couriers` setting of a token whose role does not become
+    `admin`. Remove or replace the token instead.
+
 Examples:
   holm reload --socket /run/holm/node1/reload";
 
