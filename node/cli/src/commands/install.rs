@@ -32,7 +32,28 @@ Examples:
   holm install /etc/holm/node1       # adapts the files that are already there
 
 Stop the member first, because its data moves to /var/lib/holm/node1. After a failure or an
-interruption, run the command again.";
+interruption, run the command again. It succeeds only if the result passes `holm serve --check`
+without any HOLM_ variable, and the member's user can reach all files.
+
+Where the files go:
+  * The files beside holm.toml, and those that it names with a relative path, are copied to
+    /etc/holm/node1. A symbolic link becomes a file.
+  * ../topology.toml is copied to /etc/holm. If a different file is there, the member gets its own
+    copy in its directory.
+  * A file with an absolute path stays, because another program may renew it. It is copied if it is
+    in the member's directory, or if the unit can't read it, as in /home, /root and /tmp.
+  * An absolute data_dir outside the member's directory stays. Allow it with ReadWritePaths= in
+    `systemctl edit holm@node1`.
+
+The original holm.toml gets the new data_dir too, so that it can't start a second, empty member.
+While the data moves, that file is called holm.toml.moving.
+
+No installed file is overwritten. If another cluster's member is already installed as node1, rename
+the new member's directory, whose name becomes that of the unit.
+
+For a directory in /etc/holm, the command copies no files. It sets the owners and data_dir, and the
+member may keep running unless data has to move. The command can't tell whether a member with
+in-memory storage is running.";
 
 /// The permissions with which a directory's group and all others can pass through it.
 const SEARCH_BITS: u32 = 0o011;
