@@ -14,7 +14,11 @@ Examples:
   holm snapshot --node 2 --endpoint 10.0.0.1
 
 Members also compact by themselves as their logs grow. This command also discards the history that
-`holm backup --at` needs. To save the data to a file, use `holm backup`.";
+`holm backup --at` needs. To save the data to a file, use `holm backup`.
+
+Each member takes two snapshots, so that it keeps a fallback. The log keeps only its newest
+segments, and what a snapshot transfer in progress needs. The command exits with 1 if a member is
+down or there is no quorum. A member that was down later catches up from a snapshot.";
 
 #[derive(Args)]
 #[command(mut_arg("timeout", |timeout| timeout.default_value(WHOLE_STATE_TIMEOUT)))]

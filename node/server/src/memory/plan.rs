@@ -1,5 +1,15 @@
 //! [`MemoryPlan`]: how the store and the HTTP connections share a member's memory. Each may grow
 //! into the part that the other does not need.
+//!
+//! Watchers may use 15/16 of a connection limit that the store has lowered. With 256 MiB on two
+//! cores, a member accepts about this many watchers:
+//!
+//! | limit | store | without TLS | with TLS |
+//! |---|---:|---:|---:|
+//! | physical memory or cgroup | up to 8 MiB | 8,800 | 5,850 |
+//! | physical memory or cgroup | 63 MiB | 3,300 | 2,200 |
+//! | `ulimit -d`, which also counts untouched buffers | up to 8 MiB | 5,050 | 3,750 |
+//! | `ulimit -d` | 41 MiB | 2,250 | 1,650 |
 
 use super::{KIBIBYTE, Kind, MEMORY_DIVISOR_MAX, MemoryBound, cores, memory_bounds};
 use holm_runtime::config::Config;
