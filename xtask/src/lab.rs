@@ -29,7 +29,14 @@ const DEFAULT_TOPOLOGY: &str = "xtask/src/lab/lab.toml";
 /// The flags that don't apply to experiments, which have their own topologies and links.
 const TOPOLOGY_FLAGS: [&str; 5] = ["topology", "hold", "partitions", "delay_ms", "loss_percent"];
 
+const AFTER_HELP: &str = "\
+Each member of the topology needs its own IPv4 address, which need not exist on this machine.
+
+If root or iproute2 is missing, the lab prints NOT RUN and exits with code 3. It changes only its
+own namespaces (holm-lab-…) and target/lab, and cleans up even if it is killed.";
+
 #[derive(Args)]
+#[command(after_help = AFTER_HELP)]
 pub(crate) struct LabArgs {
     /// The topology, without keys; addresses are IPv4. By default five members on three islands
     #[arg(long, value_name = "FILE")]

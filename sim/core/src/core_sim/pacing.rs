@@ -1,5 +1,6 @@
-//! Scenarios that check the rates and times of "Write pacing" in `docs/guide/sites.md`, from above
-//! and from below. They observe only commits, as a client would.
+//! Scenarios that check the rates and times of write pacing, from above and from below. The core's
+//! `witness/catch_up.rs` and `witness/backlog.rs` document those. The scenarios observe only
+//! commits, as a client would.
 //!
 //! A schedule has too little data for a backlog, and too many faults for a predictable rate. The
 //! scenarios therefore have a cluster of their own, and depend only on the seed. Rates are in bytes
