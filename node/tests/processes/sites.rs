@@ -26,12 +26,26 @@ struct Operator {
 }
 
 /// Returns the commands and the phrases "VERB member ID" in a section's lists and shell blocks.
+/// `Follow [HEADING]` stands for the steps of that section.
 fn steps(heading: &str) -> Vec<String> {
     let section = MANUAL.split_once(&format!("# {heading}\n\n")).expect(heading).1;
     let mut blocks = section.split("\n#").next().unwrap().split("\n\n");
     let block = blocks.find(|it| it.starts_with("1. ") || it.starts_with("```sh")).expect(heading);
+
+    let mut parts = block.split("Follow [");
+    let mut all = literal_steps(parts.next().unwrap());
+    for part in parts {
+        let (other_heading, rest) = part.split_once(']').unwrap();
+        all.extend(steps(other_heading));
+        all.extend(literal_steps(rest));
+    }
+    all
+}
+
+/// Returns the commands and the phrases that `text` itself contains.
+fn literal_steps(text: &str) -> Vec<String> {
     let mut steps = Vec::new();
-    for part in block.replace("\nholm ", "`holm ").replace('\\', "").split('`') {
+    for part in text.replace("\nholm ", "`holm ").replace('\\', "").split('`') {
         if part.starts_with("holm ") {
             steps.extend(part.split('#').next().map(str::to_owned));
             continue;
@@ -61,6 +75,11 @@ impl Operator {
         self.machines.get(&id).copied().unwrap_or(id)
     }
 
+    fn is_witness_voter(&self, at: u64) -> bool {
+        let members = self.cluster.members(at).members;
+        members.iter().any(|it| it.is_witness() && it.standing == MemberRole::Voter)
+    }
+
     /// Follows a procedure through member `at`, and checks the resulting voters and their data.
     fn follow(&mut self, heading: &str, at: u64, voters: &[u64]) {
         steps(heading).iter().for_each(|step| self.execute(step, at));
@@ -78,6 +97,12 @@ impl Operator {
 
     fn execute(&mut self, step: &str, at: u64) {
         println!("{step}");
+
+        // The runbook promotes the witness only "if the witness was demoted".
+        if step == "holm members promote 3" && self.is_witness_voter(at) {
+            return;
+        }
+
         if let Some(line) = step.strip_prefix("holm ") {
             return self.run(line, at);
         }
