@@ -195,7 +195,7 @@ settings! {
         #[arg(value_name = "BYTES", value_parser = units::parse_buffer_size)]
         #[serde(deserialize_with = "units::deserialize_buffer_size")]
         relay_queue_bytes: Option<usize> = 4_194_304 in Config::RELAY_QUEUE_BYTES;
-        /// Maximum frame size on peer links; must be the same on all members
+        /// Maximum frame size on peer links; a sender uses the smallest value on the path
         #[arg(value_name = "BYTES", value_parser = units::parse_buffer_size)]
         #[serde(deserialize_with = "units::deserialize_buffer_size")]
         frame_bytes_max: Option<usize> = 131_072 in Config::FRAME_BYTES;
