@@ -11,7 +11,12 @@
 //! A handover is a leadership transfer. If that fails while the leader is *stuck*, the leader steps
 //! down and lets the others campaign first, because its longer log would win again. That *pause*
 //! outlasts the election of a successor, until that has committed an entry. A successor that is no
-//! voter resigns at its first commit, and could otherwise pass the leadership straight back.
+//! voter resigns at its first commit, and could otherwise pass the leadership straight back. The
+//! member therefore also refuses transfers during its pause.
+//!
+//! Each handover doubles the time that this member tolerates as a future leader, and its pause, so
+//! that leadership does not circulate. A stalled or full disk causes no doubling, because it is the
+//! evident cause.
 
 #[cfg(test)]
 mod tests;
@@ -308,8 +313,9 @@ impl Core {
         self.backoff.apply_to(self.config.ticks(SLOW_MILLIS_MAX).max(self.stall_limit_ticks()))
     }
 
-    /// Returns the time for which a leader that steps down lets the others campaign. Their
-    /// timeouts may be far longer than its own.
+    /// Returns the time for which a leader that steps down lets the others campaign: the stall
+    /// limit or [`PAUSE_TIMEOUTS`] of their election timeouts, whichever is longer. Their timeouts
+    /// may be far longer than its own.
     fn pause_ticks(&self) -> u32 {
         bug!(PauseIgnoresPeerTimeouts => return self.stall_limit_ticks());
         let voters = self.configuration().voters();
@@ -392,7 +398,8 @@ impl Core {
     }
 
     /// Returns the delay up to which the leadership does not move between this member and `peer`,
-    /// although one of them would need only `alternative_millis`.
+    /// although one of them would need only `alternative_millis`. The margin is two ticks and a
+    /// round trip, plus an election timeout if their priorities differ.
     fn tolerated_millis(&self, peer: NodeId, alternative_millis: u64) -> u64 {
         // Beside a long link, a disk matters little. An operator's preference is worth more still.
         let round_trip_millis = self.peers.link(peer).map_or(0, |link| link.round_trip_millis);
