@@ -29,6 +29,13 @@ impl<T: Serialize + DeserializeOwned + Clone + Send + Sync + 'static> SessionDat
 
 /// A `tower` layer that provides handlers with a [`Session`] whose state has the type `T`. Use one
 /// layer for each kind of session.
+///
+/// The cookie has the form `__Host-NAME=…; Path=/; HttpOnly; Secure; SameSite=Lax; Max-Age=…`. With
+/// `SessionOptions::domain`, it is named `__Secure-NAME`.
+///
+/// A response sets the cookie if the handler has changed the session. It also sets a new cookie if
+/// the token's key has been replaced, which does not extend the lifetime. Such a response has
+/// `Cache-Control: private`, so that shared caches do not store it.
 pub struct SessionLayer<S: StateMachine, T> {
     sessions: Sessions<S>,
     state_type: PhantomData<fn() -> T>,

@@ -19,6 +19,11 @@ use tokio::sync::oneshot;
 
 /// Decrypts and validates session tokens. Created by [`Sessions::opener`](super::Sessions::opener).
 /// Clones share their state.
+///
+/// A member's estimate of the log time can go back during a catch-up, after a restart, or at the
+/// end of an outage. A token that the member has refused as expired stays refused nevertheless. The
+/// member saves a refusal within about a second. Until its log has passed their expiry, it
+/// remembers all tokens from before it was cut off from the leader, and up to 1,024 others.
 pub struct Opener<S: StateMachine> {
     node: Node<S>,
     shared: Arc<SessionShared>,

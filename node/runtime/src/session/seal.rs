@@ -221,7 +221,7 @@ impl<S: StateMachine> Node<S> {
 
     /// Revokes all sessions of `subject`, such as a user id ("log out everywhere"). Each member
     /// refuses those sessions as soon as it has applied the revocation. Dropping the future does
-    /// not undo the revocation.
+    /// not undo the revocation. A revocation works even if the table of idempotency keys is full.
     ///
     /// # Errors
     /// [`SessionError::SubjectsFull`], or any error of [`propose`](Self::propose).
