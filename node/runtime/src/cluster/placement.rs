@@ -19,6 +19,49 @@ use xxhash_rust::xxh64::xxh64;
 /// The owner is the member that *should* serve a key. Two members may use different configurations
 /// at the same moment, and then compute different owners. If a key must never have two owners, its
 /// owner must also take a claim, which is an exclusive lease through the log (`Node::claim`).
+///
+/// Placement depends on a member's id, not on its incarnation, so a member keeps its keys after
+/// losing its disk.
+///
+/// # Computing owners in other languages
+///
+/// The owner depends only on the key and the membership, so a client can compute it, and save a
+/// forwarded request.
+///
+/// 1. For each voter with a nonzero weight, compute `hash`: the XXH64, with seed 0, of the key
+///    followed by the voter's id as 8 little-endian bytes.
+/// 2. Compute `cost` with the Python function below.
+/// 3. Sort by ascending `cost / weight`, comparing `cost_a × weight_b` with `cost_b × weight_a`.
+///    Break ties by descending `hash`, then by ascending id. With equal weights, these two rules
+///    suffice.
+///
+/// ```text
+/// def cost(hash):
+///     hash = max(hash, 1)
+///     log = hash.bit_length() - 1              # the integer part of log2(hash)
+///     mantissa = hash << (63 - log)            # a value in [1, 2), scaled by 2^63
+///     for _ in range(32):                      # 32 fractional bits
+///         square = mantissa * mantissa
+///         digit = square >> 127
+///         log = log << 1 | digit
+///         mantissa = square >> (63 + digit)
+///     return (64 << 32) - log
+/// ```
+///
+/// These are test vectors, with `hash` and `cost` in hexadecimal:
+///
+/// | key | member id | `hash` | `cost` |
+/// |---|---|---|---|
+/// | (empty) | 1 | `9f29cb17a2a49995` | `af85dfa9` |
+/// | `host-1` | 1 | `f42e3d3401c73ed3` | `11753bee` |
+/// | `host-1` | 2 | `47501f68d982ab5b` | `1d80a4dd9` |
+///
+/// | key | order, 5 members of weight 1 | order, weights 1, 2, 3, 4, 5 |
+/// |---|---|---|
+/// | (empty) | 2 1 5 3 4 | 2 5 3 4 1 |
+/// | `host-1` | 1 3 5 4 2 | 1 3 5 4 2 |
+/// | `host-2` | 3 4 5 2 1 | 3 5 4 2 1 |
+/// | `approval/7f3a` | 5 4 3 2 1 | 5 4 3 2 1 |
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Placement {
     index: Index,
@@ -401,7 +444,7 @@ mod tests {
 
     #[test]
     fn owners_match_golden_values() {
-        // Other implementations must compute the same owners, which the manual lists.
+        // Other implementations must compute the same owners, which `Placement` documents.
         let (plain, heavy) = (even(5), weighted(&[1, 2, 3, 4, 5]));
         for (key, of_plain, of_heavy) in [
             ("host-1", [1, 3, 5, 4, 2], [1, 3, 5, 4, 2]),

@@ -81,6 +81,19 @@ impl<S: StateMachine> Clone for Point<S> {
 ///
 /// Dropping a request's future cancels the request, unless it was forwarded and its method is not
 /// safe: the other member finishes such a request.
+///
+/// At any time, a member forwards at most 1,024 requests, serves at most 256 forwarded requests,
+/// and holds at most 10,000 keys. The service itself responds with these errors:
+///
+/// | status | cause |
+/// |---|---|
+/// | `400` | The key is empty, too long, or occurs twice. |
+/// | `404` | The host name belongs to no member. |
+/// | `413` | The body to forward exceeds [`Options::body_bytes_max`]. |
+/// | `501` | A connection upgrade would have to be forwarded. |
+/// | `502` | The response exceeds that limit, or the members' versions are incompatible. |
+/// | `503` | No member can serve the request now. See `Retry-After`. |
+/// | `504` | [`Options::timeout`] passed, or the claim ended. The request may have taken effect. |
 pub struct Points<S: StateMachine>(Arc<PointsInner<S>>);
 
 impl<S: StateMachine> fmt::Debug for Points<S> {
