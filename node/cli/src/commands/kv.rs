@@ -40,7 +40,38 @@ Examples:
   holm kv export config/ > config.jsonl
   holm kv import config.jsonl
   holm kv export config/ --backup before.backup | holm kv import --keep-existing
-  holm kv get config/dns --of harbour";
+  holm kv get config/dns --of harbour
+
+If a value is the name of a flag, such as --help, put -- before the key. If the name of an endpoint
+has several addresses, each retry goes to the next one.";
+
+const WATCH_NOTE: &str = "\
+If a member fails, the watch continues on another member from --endpoint, after at most 10s. Once it
+has started, it waits out any outage, unless you set --timeout.";
+
+const EXPORT_NOTE: &str = r#"The output has a header, the keys with values in base64, and a trailer:
+  {"holm_export":1}
+  {"key":"config/dns","revision":812,"value":"MTAuMC4wLjI="}
+  {"key":"config/lock","revision":829,"value":"Nw==","ttl_ms":27410}
+  {"records":2,"revision":830}
+
+A key that changes during the export may appear again, with its new value or with "removed":true.
+Applied in order, the records yield the keys at the trailer's revision. The export fails if the
+listing is reset, as by a restore, or if keys change faster than the network delivers them.
+
+The command runs in constant memory, and may buffer data in TMPDIR. Only --backup loads the whole
+state."#;
+
+const IMPORT_NOTE: &str = "\
+The import checks the whole file first, but is not atomic. If it fails, run it again. It writes up
+to 128 keys per request, or 64 with --keep-existing. It runs in constant memory, and may buffer data
+in TMPDIR.
+
+Keys that are marked as removed are deleted, and keys that are not in the file stay unchanged. The
+written keys get new revisions, and each TTL counts from the import.
+
+The header and the trailer are optional, but without them, missing lines go unnoticed. A record may
+have \"text\" instead of \"value\". CRLF line endings, a byte order mark and UTF-16 are accepted.";
 
 const DELETE_USAGE: &str = "holm kv delete [OPTIONS] <KEY>
        holm kv delete [OPTIONS] --prefix <PREFIX>
@@ -125,6 +156,7 @@ pub(super) enum KvAction {
         consistency: Consistency,
     },
     /// List keys, then print each change as it happens
+    #[command(after_help = WATCH_NOTE)]
     Watch {
         /// Watch only keys that start with this prefix
         #[arg(default_value = "", hide_default_value = true)]
@@ -143,6 +175,7 @@ pub(super) enum KvAction {
         all: bool,
     },
     /// Print keys with their values and TTLs as JSON Lines, for `holm kv import`
+    #[command(after_help = EXPORT_NOTE)]
     Export {
         /// Export only keys that start with this prefix
         #[arg(default_value = "", hide_default_value = true)]
@@ -155,6 +188,7 @@ pub(super) enum KvAction {
         consistency: Consistency,
     },
     /// Write the keys of an export, overwriting keys of the same name
+    #[command(after_help = IMPORT_NOTE)]
     Import {
         /// Output of `holm kv export` or `holm kv list -o json`, or - for standard input
         #[arg(default_value = "-")]
