@@ -37,13 +37,29 @@ pub(super) const EXAMPLES: &str = "\
 The command gets the lock's name in HOLM_LOCK_NAME, and the fencing token in HOLM_LOCK_TOKEN. If the
 lock can't be renewed, the command and its descendants are terminated before the lock expires.
 
+The lock is renewed after 25% of --ttl. Without a renewal, the processes get SIGTERM after 60%, and
+SIGKILL after 75%. They get SIGKILL at once if `holm lock` or its watchdog process is killed, or if
+a renewal finds that the lock has ended.
+
+When the command exits, a shutdown in progress gets up to 30s. The remaining descendants then get
+SIGTERM, and SIGKILL after 3s. With --grace, SIGKILL comes that long after the command's exit, even
+during a shutdown.
+
+SIGINT, SIGTERM and SIGQUIT reach each descendant once, and the lock is renewed while they shut
+down. SIGHUP, SIGUSR1, SIGUSR2, SIGALRM and SIGWINCH go to the descendants in the command's process
+group. Ctrl-Z, or a read from the terminal in the background, stops the job and its renewals.
+
+At a terminal, `holm lock` adds an idle `cat` to the shell's job, to detect the signals that the
+terminal has already sent to the command. Without a terminal, the command runs in its own session.
+
 The exit code is the command's, or:
+  2      the command line is invalid
   123    the lock was lost while the command was running
   124    the lock was still held after --wait
   125    another error prevented the command from starting
   126    the command is not executable
   127    the command was not found
-  128+N  signal N ended the command
+  128+N  signal N ended the command or the wait; if `holm lock` got it too, it dies of it
 
 Examples:
   holm lock migration -- ./migrate.sh

@@ -36,7 +36,8 @@ pub(super) struct Queue<'a> {
 }
 
 /// Returns the TTL of a place. Each renewal is a write on every member, so a standby that waits for
-/// months must renew seldom.
+/// months must renew seldom. With the default `--ttl`, a waiter renews after 10 s, 30 s, 90 s,
+/// 4.5 min, 13.5 min and 40.5 min, and then twice an hour.
 fn place_ttl(lock_ttl: Duration, waited: Duration) -> Duration {
     (waited * PLACE_TTL_FACTOR).clamp(PLACE_TTL_MIN, PLACE_TTL_MAX).max(lock_ttl)
 }
