@@ -9,11 +9,17 @@
 //! To use couriers with your own state machine:
 //!
 //! 1. Add a [`Table`](holm_state::Table) with the keys to export, a [`Couriers`] field, and a
-//!    command that passes a [`Step`] to [`Couriers::apply_checked`].
+//!    command that passes a [`Step`] to [`Couriers::apply_checked`]. Its closure is called once for
+//!    each request, and must check `Policy::accepts`. With [`Basis::OtherHistory`], every expected
+//!    revision must fail.
 //! 2. To export, call [`Couriers::contents`] in a read, propose the step from
-//!    [`Contents::checkpoint`], and pass [`Contents::chunks`] to a [`Writer`].
+//!    [`Contents::checkpoint`], and pass [`Contents::chunks`] to a [`Writer`]. For a one-way
+//!    courier, propose [`Step::Packed`] after each full bundle.
 //! 3. To import, [`find`] the bundles in a [`Directory`], and call [`Bundle::import_checked`] on
-//!    each bundle.
+//!    each bundle. It verifies the whole bundle before it proposes a [`Step::TakeChecked`]. Read
+//!    the keys with [`Courier::imported_keys`].
+//! 4. To make a request, propose [`Step::RequestWithId`], and later read [`Courier::outcome`].
+//! 5. To replace the remote cluster's key, propose [`Step::ReplaceKey`].
 //!
 //! `examples/air_gap.rs` in the `holm` crate is a complete program.
 

@@ -23,11 +23,15 @@ use holm_server::units::parse_size;
 use holm_transport::{KeyPair, PublicKey};
 use std::path::PathBuf;
 
-const TIMEOUT_NOTE: &str =
-    "Without --timeout, the member gets 1h to prepare the bundle; the other steps get 10s.";
+const NOTES: &str = "\
+Earlier bundles stay in the directory, because a diode may still be sending them. --delete removes
+them, except the full bundle that a one-way recipient needs. After an interrupted export, delete any
+.to-….tmp files.
+
+Without --timeout, the member gets 1h to prepare the bundle; the other steps get 10s.";
 
 #[derive(clap::Args)]
-#[command(after_help = TIMEOUT_NOTE)]
+#[command(after_help = NOTES)]
 pub(in crate::commands) struct ExportArgs {
     /// Courier name
     name: String,

@@ -30,7 +30,21 @@ use std::path::{Path, PathBuf};
 /// The number of levels of subdirectories that are searched for bundles.
 pub(super) const DIRECTORY_DEPTH_MAX: usize = 4;
 
+const FILES_NOTE: &str = "\
+The search skips symbolic links, and directories whose names start with . or $. An empty directory
+is not an error.
+
+The command reports each rejected bundle, imports the others, and then exits with 1. A bundle for
+another recipient, from before a reset, or from a replaced key causes only a warning, unless nothing
+was imported. The command also warns if the sender's clock is more than five minutes ahead.
+
+--delete removes imported and superseded bundles. It keeps bundles for other recipients. It also
+keeps other incomplete or corrupt bundles, because intact parts may still arrive.
+
+Repeat an import that was interrupted, or that failed because of a concurrent one.";
+
 #[derive(clap::Args)]
+#[command(after_help = FILES_NOTE)]
 pub(in crate::commands) struct ImportArgs {
     /// A directory, which is searched 4 levels deep for bundles of any name, or a single file
     path: PathBuf,
