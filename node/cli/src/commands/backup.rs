@@ -35,14 +35,38 @@ Examples:
   holm backup harbour.backup --endpoint 10.0.0.1
   holm backup - | gzip > harbour.backup.gz
   holm backup last.backup --consistency local --endpoint 10.0.0.3    # after a loss of quorum
-  holm backup before.backup --at 4710 --data-dir /var/lib/holm/node1  # an earlier state";
+  holm backup before.backup --at 4710 --data-dir /var/lib/holm/node1  # an earlier state
+
+The command waits while the member works and responds to /health/live. It tries the next endpoint if
+the member is down, has no quorum, has a stalled state machine, or responds to nothing for 10s. If a
+member can't save its database, the command tries only the other endpoints, and prints the
+database's error if none succeeds.
+
+By default, a member gets 1h for its work, and failures are retried during the first 10s. --timeout
+replaces both limits. The download may take any time while it progresses. `holm snapshot`,
+`holm verify` and `holm courier export` wait and retry in the same way, except that the first two
+name a stalled member, and report on the others.
+
+--at takes no lock and writes nothing to the directory, so it also works on a read-only copy.
+Without --config, the backup has a hash in place of the cluster's name. `holm restore` accepts that
+hash for the name, but releases before 0.1.6 need --of '#HASH'. Release 0.1.0 did not record the
+commit index, so its history ends at its newest snapshot until a later release has run on it.";
 pub(super) const RESTORE_EXAMPLES: &str = "\
 Examples:
   holm restore harbour.backup --stage --config node1/holm.toml    # likewise on each machine
   gunzip < harbour.backup.gz | holm restore - --stage --config node1/holm.toml
   holm restore harbour.backup --config new/node1/holm.toml --config new/node2/holm.toml \\
       --config new/node3/holm.toml
-  holm restore harbour.backup --of harbour --config trial/node1/holm.toml";
+  holm restore harbour.backup --of harbour --config trial/node1/holm.toml
+
+--stage prints the backup's fingerprint, as `holm inspect backup` does, and the members cite it if
+their files differ. Staging another file replaces the first. A member with a partial copy refuses to
+start until you repeat the command. Once the cluster has formed, the command changes nothing, and
+succeeds only with the same file, on a stopped member.
+
+Without --stage, the command checks its inputs before it writes anything. It rejects a corrupt file,
+a data directory that is in use or not empty, configurations with different topologies, and members
+that could form no connected quorum. It warns if it leaves members out.";
 
 pub(super) const INSPECT_EXAMPLES: &str = "\
 Examples:

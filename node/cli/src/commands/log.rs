@@ -19,7 +19,20 @@ pub(super) const EXAMPLES: &str = "\
 Examples:
   holm inspect log /var/lib/holm/node1 --prefix config/
   holm inspect log --config node1/holm.toml --key config/dns --values
-  holm inspect log /var/lib/holm/node1 --from 4700 --to 4711 -o json";
+  holm inspect log /var/lib/holm/node1 --from 4700 --to 4711 -o json
+
+Each line is one action of an entry. Its age is the log time from that entry to the newest one,
+which may be long ago on an idle cluster. A rejected command is marked `no effect`, but a
+transaction's deletion of a missing key is not. Claims and locks appear without their names, and the
+contents of tickets and session keys never appear. The entries of an application's own state machine
+show only their kind and size.
+
+With -o json, the first line has member, first, last and span_ms. Each further line has index,
+age_ms and action. Where they apply, it also has key, prefix, detail, by, deleted, deleted_in_all,
+commands, bytes, ttl_ms, keeps_ttl, no_effect and value.
+
+The command takes no lock and writes nothing to the directory, so it also works on a read-only
+copy.";
 
 /// The amount of the log after which the output is printed, and the progress is updated.
 const FLUSH_BYTES: u64 = 64 << 10;

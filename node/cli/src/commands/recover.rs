@@ -16,7 +16,15 @@ use std::time::Duration;
 pub(super) const EXAMPLES: &str = "\
 Examples:
   holm recover --config /etc/holm/node1/holm.toml --members 1,2,3
-  holm recover --config /etc/holm/node1/holm.toml --members 1 --yes";
+  holm recover --config /etc/holm/node1/holm.toml --members 1 --yes
+
+The recovery needs disk space for another snapshot and the entries after it. It writes a report to
+recovery-INDEX-TERM.txt in the data_dir.
+
+Former voters rejoin as learners, and vote again once they have caught up. The witness and members
+in memory vote only after a second member with a disk does. They stay learners if you remove that
+member instead. They also stay learners if --members omits voters, and at least half of the
+remaining voters have no disk.";
 
 #[derive(Args)]
 pub(super) struct RecoverArgs {

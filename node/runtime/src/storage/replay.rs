@@ -42,6 +42,37 @@ const BUFFERED_BYTES_MAX: u64 = 32 << 20;
 ///
 /// The function takes no lock and writes nothing, so the member may be running. It blocks.
 ///
+/// `visit` can find the command that broke an invariant. If the state before that command is
+/// invalid too, the cause is older than the history, or is an expiry or an upgrade.
+///
+/// # Rehearsing a new build
+///
+/// Before you deploy a build, let it replay a copy of a real data directory, and compare the output
+/// with that of the deployed build. The replay fails if the build can't decode the oldest snapshot
+/// or a command. [`Replay::upgrade`] runs the build's own migration, which is not in the log yet,
+/// and [`Replay::backup`] fails if the build can't encode the result.
+///
+/// ```
+/// # mod holm {
+/// #     pub use holm_runtime::StateMachine;
+/// #     pub mod backup { pub use holm_runtime::{ReplayError, replay}; }
+/// # }
+/// use holm::StateMachine;
+/// use holm::backup::{ReplayError, replay};
+/// use std::fmt::Debug;
+/// use std::ops::ControlFlow::Continue;
+///
+/// fn rehearse<S: StateMachine<Reply: Debug> + Default>(copy: &str) -> Result<(), ReplayError> {
+///     let mut end = replay(copy, S::default(), None, |step| {
+///         println!("{} {:?}", step.index, step.reply);
+///         Continue(())
+///     })?;
+///     end.upgrade()?;
+///     end.backup().map(drop)
+/// }
+/// # fn main() {}
+/// ```
+///
 /// # Errors
 /// See [`ReplayError`]. A state in a database is refused, because a replay would have to change it.
 pub fn replay<S: StateMachine>(
