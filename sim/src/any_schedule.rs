@@ -1,7 +1,10 @@
 //! [`AnySchedule`] gives the `holm-sim` binary access to the simulators' private plans.
 
+mod help;
 #[cfg(test)]
 mod tests;
+
+pub use help::ScheduleHelp;
 
 use crate::common::schedule::file::ScheduleFile;
 use crate::common::schedule::text::format_name;

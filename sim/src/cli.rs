@@ -13,9 +13,11 @@ mod simulator;
 mod subject;
 
 use clap::{Parser, Subcommand, ValueEnum};
+use holm_sim::ScheduleHelp;
 use holm_sim_core::cli::{self, CommandResult, parse_jobs, parse_seed};
 use simulator::AnySimulator;
 use std::path::PathBuf;
+use std::process::ExitCode;
 
 const BLACK_BOX_COMMANDS: &str = "this subcommand takes neither a program nor --black-box; use \
     check, run, replay, shrink, view, trace or experiment";
@@ -32,6 +34,18 @@ pub(crate) struct Cli {
 enum Command {
     #[command(flatten)]
     Shared(cli::Command<AnySimulator>),
+    /// List the settings of a schedule, with their defaults and their values.
+    Settings {
+        /// The simulator.
+        #[arg(long, value_enum, default_value_t = World::DEFAULT)]
+        world: World,
+    },
+    /// List the actions of a schedule, with their keys.
+    Actions {
+        /// The simulator.
+        #[arg(long, value_enum, default_value_t = World::DEFAULT)]
+        world: World,
+    },
     /// Test a Raft in any language, or else Holm's core, as a black box; if a seed fails, save its
     /// shrunk schedule and its page, and exit with 1.
     Check(check::Check),
@@ -124,6 +138,19 @@ enum World {
 
 impl World {
     const DEFAULT: Self = if cfg!(madsim) { Self::Node } else { Self::Core };
+
+    fn help(self) -> ScheduleHelp {
+        match self {
+            Self::Core => ScheduleHelp::core(),
+            Self::Node | Self::Short => ScheduleHelp::node(),
+            Self::Couriers => ScheduleHelp::couriers(),
+        }
+    }
+}
+
+fn print_help(text: &str) -> CommandResult {
+    cli::print(text)?;
+    Ok(ExitCode::SUCCESS)
 }
 
 impl Cli {
@@ -144,6 +171,8 @@ impl Cli {
                 | cli::Command::Regress { simulator, .. },
             ) if simulator.is_black_box() => Err(BLACK_BOX_COMMANDS.to_owned()),
             Command::Shared(command) => command.run(),
+            Command::Settings { world } => print_help(&world.help().settings),
+            Command::Actions { world } => print_help(&world.help().actions),
             Command::Check(check) => check.run(),
             Command::Campaign(campaign) => campaign.run(),
             Command::Enumerate(enumerate) => enumerate.run(),

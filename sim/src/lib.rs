@@ -49,7 +49,7 @@ pub mod protocol;
 mod restarts;
 
 #[doc(hidden)]
-pub use any_schedule::AnySchedule;
+pub use any_schedule::{AnySchedule, ScheduleHelp};
 pub use check::{Checked, Client, Failed, Sweep, Workload, check, replay};
 #[doc(hidden)]
 pub use compat::root::*;

@@ -47,7 +47,7 @@ actions! {
     Process "kill" Kill { cluster: Cluster, member, lasting }
     /// Cuts the power of a member's machine.
     Process "power-cut" PowerCut { cluster: Cluster, member, lasting }
-    /// Moves a member's clock ahead.
+    /// Moves a member's clock ahead, by at most 5 s.
     Clock "clock-jump" ClockJump { cluster: Cluster, member, millis as "by" in Millis }
 
     /// Writes or deletes up to three keys. Here and below, `seed` determines the details.
@@ -62,7 +62,8 @@ actions! {
     /// Exports an incremental or a full bundle under a number that no other export uses.
     Operator "export" Export { cluster: Cluster, bundle, full: bool, seed }
     /// Imports a bundle into the other cluster, with the flags `--reset` and `--force` as far as
-    /// they are safe. The cluster loses power before chunk `cut_at`, counted from 1.
+    /// they are safe for a bundle of an abandoned history. The cluster loses power before the given
+    /// chunk, counted from 1.
     Operator "import" Import {
         bundle, reset: bool, force: bool, cut_at: Option<u64> as "power_cut_at_chunk" in Plain
     }

@@ -255,7 +255,7 @@ macro_rules! numeric_plan_methods {
             Self::encode(&<$current>::generate_with_witness(seed, mode))
         }
 
-        /// Parses and validates a schedule file.
+        /// Parses and validates a schedule file. A file of the latest version needs `exact off`.
         ///
         /// # Errors
         /// If the text is invalid, or has a step or a setting that this type can't express. The

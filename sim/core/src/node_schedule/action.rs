@@ -25,10 +25,10 @@ actions! {
     Link "half-open" HalfOpen { a, b }
     /// Resets the connections between two members.
     Link "reset" Reset { a, b } [NeverPersists]
-    /// Sets the latency from one member to another to `micros`. An inexact plan adds a jitter of
-    /// up to half of that.
+    /// Sets the latency from one member to another. An inexact plan adds a jitter of up to half of
+    /// that.
     Link "slow" Slow { from, to, micros as "latency" in Micros, lasting }
-    /// Limits the bandwidth from one member to another, in bytes per second.
+    /// Limits the bandwidth from one member to another.
     Link "throttle" Throttle { from, to, bytes as "bandwidth" in BytesPerSecond, lasting }
     /// Loses this fraction of the packets from one member to another; they are retransmitted later.
     Link "lossy" Lossy { from, to, millionths, lasting }
@@ -77,9 +77,12 @@ actions! {
     /// Wipes a member's disk. The member returns as a new incarnation with the same node id.
     Process "wipe" Wipe { member, lasting } [NeverPersists]
     /// Wipes a member's disk, and runs the machine apart from its cluster for the duration, twice.
-    /// The machine is then off until no member reports it, and returns with an empty disk.
+    /// The machine is then off until no member reports it, and returns with an empty disk. The
+    /// cause is a topology file that lists no other member, or a backup that is restored on this
+    /// machine alone.
     Process "split" Split { member, cause: SplitCause, lasting } [Scripted, NeverPersists]
-    /// Kills a process, and restarts it with another build, or else the oldest that reads its data.
+    /// Kills a process, and restarts it as this release with a state version up to 3, or else as
+    /// the oldest build that the run and its data allow.
     Process "upgrade" Upgrade {
         member, release: Release, state_version, lasting
     } [Scripted, NeverPersists]
@@ -94,11 +97,13 @@ actions! {
     Disk "limit-disk" LimitDisk {
         member, bytes as "free" in Bytes, lasting
     } [Scripted, NeverPersists]
-    /// Fails some kinds of calls that the member makes of its disk and its network, once each.
+    /// Fails one in eight kinds of calls that the member makes of its disk and its network, once
+    /// each. A kind is a method with a kind of file. The seed and the time choose the kinds, so
+    /// write `try` unless the member restarts meanwhile.
     Disk "fail-calls" FailCalls { member, lasting } [Scripted, NeverPersists]
     /// Stalls all operations of the disk.
     Disk "stall" Stall { member, lasting }
-    /// Makes each sync of the disk take `micros`.
+    /// Makes each sync of the disk take this long.
     Disk "slow-disk" SlowDisk { member, micros as "sync" in Micros, lasting } [Scripted]
 
     /// Makes the disk's next read fail.
@@ -115,7 +120,7 @@ actions! {
     /// the disk.
     Disk "ignore-syncs" IgnoreSyncs { member, lasting } [NeverPersists]
 
-    /// Runs a clock at `permille` thousandths of its normal rate. Timers are not affected.
+    /// Runs a clock at this rate, which affects leases and expiry, but not the ticks.
     Clock "clock-rate" ClockRate { member, permille, lasting }
     /// Moves a clock ahead, as if the machine had been suspended.
     Clock "clock-jump" ClockJump { member, millis as "by" in Millis }
@@ -136,12 +141,15 @@ actions! {
     Operator "remove-leader" RemoveLeader {}
     /// Transfers leadership.
     Operator "transfer" Transfer { member }
-    /// Lets a member's election timer expire now.
+    /// Lets a member's election timer expire now. The member may lose. With check-quorum, the
+    /// minimum timeout must have passed since its start and since it heard a leader. After a new
+    /// connection, it needs a round trip first.
     Operator "campaign" Campaign { member } [Scripted]
-    /// Creates the cluster from a file that is staged on each founder. Its time must be 0.
+    /// Creates the cluster from a file that is staged on each founder. Its time must be 0. Unless
+    /// the mistake is `none`, one founder first has no file or another file.
     Operator "restore" Restore { file: StagedFile, mistake: StagingMistake } [Scripted]
 
-    /// Sets a register, using an idempotency key.
+    /// Sets a register, using an idempotency key, and returns its previous value.
     Client "put" Put { client, key, value, at }
     /// Sets the register `key` to `value`, without an idempotency key.
     Client "propose" Propose { client, key, value, at } [Scripted]
@@ -149,15 +157,16 @@ actions! {
     Client "propose-many" ProposeMany {
         client, timeout: Option<u64> as "timeout" in Millis, count, at
     } [Scripted]
-    /// Like `propose-many`, but drops each future after `timeout` ms.
+    /// Like `propose-many`, but drops each future after this time.
     Client "propose-and-drop" ProposeAndDrop {
         client, timeout as "after" in Millis, count, at
     } [Scripted]
-    /// Makes `count` overlapping proposals in one client session. Some end after `timeout` ms.
+    /// Makes `count` overlapping proposals in one client session. Some end at the timeout.
     Client "pipeline" Pipeline { client, timeout as "timeout" in Millis, count, at } [Scripted]
     /// Makes `count` overlapping proposals with idempotency keys, whose retries find a full inbox.
     Client "propose-overloaded" ProposeOverloaded { client, count, at } [Scripted]
-    /// Proposes `count` commands as a remote client, whose requests and responses meet faults.
+    /// Proposes `count` commands as a remote client, whose requests and responses are lost, late,
+    /// repeated or refused.
     Client "propose-remotely" ProposeRemotely { client, count, at } [Scripted]
     /// Proposes a batch of `count` commands.
     Client "propose-batch" ProposeBatch { client, api: BatchApi, count, at } [Scripted]
@@ -213,11 +222,11 @@ actions! {
     /// Reads a member's local state, which must be at least as new as the last state that the
     /// client read.
     Client "monotonic-read" MonotonicRead { client, at }
-    /// Issues a one-time ticket that is valid for `millis` of log time.
+    /// Issues a one-time ticket that is valid for this much log time.
     Client "issue-ticket" IssueTicket { client, ticket, millis as "ttl" in Millis, at }
     /// Presents a ticket, and presents it again after the response.
     Client "present-ticket" PresentTicket { client, ticket, at }
-    /// Claims a key with a TTL of `millis`, and holds the key for the action's duration.
+    /// Claims a key with a TTL, and holds the key for the action's duration.
     Client "claim" Claim { client, key, millis as "ttl" in Millis, at, lasting }
     /// Opens the client's session token, updates it and seals it again; or starts a session if
     /// there is none.
@@ -228,11 +237,11 @@ actions! {
     Client "rotate-keys" RotateKeys { client, at }
     /// Backs up a member, and restores the backup as another cluster.
     Client "back-up" BackUp { client, at }
-    /// Raises the version of the state.
+    /// Proposes a command that needs this version of the state, and its upgrade.
     Client "raise-version" RaiseVersion { client, state_version, at } [Scripted]
     /// Adds `count` events to the outbox, with one command.
     Client "publish" Publish { client, count, at } [Scripted]
-    /// Resumes the client's subscription for `count` calls, each of which ends after `timeout` ms.
+    /// Resumes the client's subscription for `count` calls, each of which ends at the timeout.
     Client "subscribe" Subscribe { client, count, timeout as "timeout" in Millis, at } [Scripted]
 }
 

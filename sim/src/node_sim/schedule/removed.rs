@@ -1,4 +1,7 @@
 //! Converts the settings with which 0.1.4 selected separate scenarios into steps.
+//!
+//! Each such setting becomes random steps of its feature. It adds nothing to a single scenario, and
+//! `events` adds nothing to a run of the store. `scenario long-faults` means `mixed`.
 
 use super::generate::features::Feature;
 use super::{Action, Plan, streams};

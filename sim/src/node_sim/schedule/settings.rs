@@ -26,7 +26,7 @@ settings! {
     /// The kind of topology; only used in the coverage table.
     shape: Shape = Shape::OneIsland;
     /// Whether name lookups may be slow, members may have priorities, and the checkers allow for
-    /// long round trips.
+    /// long round trips. It needs segments of 128 KiB.
     wide_area: bool = false;
     /// Whether some groups of related limits are lowered together.
     related_limits: bool = false;
@@ -36,24 +36,24 @@ settings! {
     older_builds: bool = false;
     /// Whether time 0 is the founders' start, instead of the end of the formation.
     faults_during_formation: bool = false;
-    /// Whether clients choose a timeout for each read and write.
+    /// Whether clients draw a timeout for half of their reads and writes.
     varied_timeouts: bool = false;
-    /// Whether `pipeline` proposes bursts through a batcher.
+    /// Whether `pipeline` proposes `count` bursts of five commands through a `Batcher`.
     batchers: bool = false;
     /// The number of events that the outbox holds.
     outbox_capacity: u64 = 8, Plain in 1..=100_000;
     /// Whether a full outbox rejects new events, instead of dropping the oldest.
     outbox_rejects: bool = false;
-    /// The fraction of frames that relays lose, in millionths.
+    /// The fraction of frames that relays lose.
     relays_lose: u64 = 0, Millionths in 0..=1_000_000;
-    /// The fraction of frames that relays duplicate, in millionths.
+    /// The fraction of frames that relays duplicate.
     relays_duplicate: u64 = 0, Millionths in 0..=1_000_000;
-    /// The fraction of frames that relays hold back, so that others overtake them, in millionths.
+    /// The fraction of frames that relays hold back, so that others overtake them.
     relays_reorder: u64 = 0, Millionths in 0..=1_000_000;
-    /// The fraction of frames that relays alter, in millionths. Applies only to encrypted links,
-    /// because otherwise an altered frame cannot be detected.
+    /// The fraction of frames that relays alter. Applies only to encrypted links, because otherwise
+    /// an altered frame cannot be detected.
     relays_alter: u64 = 0, Millionths in 0..=1_000_000;
-    /// The node's tick, in microseconds of a member's clock.
+    /// The node's tick, by a member's clock.
     tick: u64 = 10_000, Micros in 1_000..=1_000_000;
     /// The value of `Config::election_ticks`.
     election_ticks: u64 = 15, Plain in 2..=1_000;
@@ -66,19 +66,21 @@ settings! {
     /// The value of `Config::segment_bytes`; low, so that a log needs new files while its disk is
     /// full.
     segment_bytes: u64 = 4_608, Bytes in 4_096..=1_073_741_824;
-    /// The timeout of client requests, in microseconds.
+    /// The timeout of client requests.
     request_timeout: u64 = 2_000_000, Micros in 1_000..=60_000_000;
-    /// Whether the faults stay within what Holm tolerates.
+    /// Whether the faults stay within what Holm tolerates. `beyond-drift` lets clocks drift further
+    /// than leases assume, and `beyond-disks` lets the disks of a majority fail at once.
     mode: Mode = Mode::Within;
     /// The number of registers. Clients only add to the first half, and only set the rest.
     keys: u64 = 4, Plain in 1..=1_000;
-    /// The maximum padding of a command, in bytes.
+    /// The maximum padding of a command.
     padding: u64 = 100, Bytes in 0..=400;
-    /// The minimum duration of a disk job, in microseconds.
+    /// The minimum duration of a disk job.
     disk_low: u64 = 50, Micros in 0..=1_000_000;
-    /// The maximum duration of a disk job, in microseconds.
+    /// The maximum duration of a disk job.
     disk_high: u64 = 3_000, Micros in 0..=10_000_000;
-    /// What the run consists of.
+    /// What the run consists of. Any value but `mixed` runs a single scenario that measures how the
+    /// cluster degrades, and accepts no `at` lines.
     scenario: Scenario = Scenario::Mixed;
     /// Whether the run ends after the recovery, and its lowered limits have their smallest values.
     short: bool = false;
@@ -86,15 +88,15 @@ settings! {
     call_fault: CallFault = CallFault::None;
     /// The number of the call that meets `call_fault`, from 1.
     faulty_call: u64 = 0, Plain in 0..=u64::MAX;
-    /// The period at which the operator or a supervisor retries during an outage, in microseconds;
-    /// 0 for never.
+    /// The period at which, during an outage, the simulator repeats an operator's action of the
+    /// schedule, a transfer to the faulty member, or that member's restart; 0 for never.
     retry_period: u64 = 0, Micros in 0..=60_000_000;
-    /// The duration of each sync on the disks that the scenario slows down, in microseconds.
+    /// The duration of each sync on the disks that the scenario slows down.
     slow_sync: u64 = 0, Micros in 0..=10_000_000;
-    /// The end of the fault injection phase, in microseconds. Faults that are in progress run to
-    /// their end.
+    /// The end of the fault injection phase. By default, that is 1 s after the last action ends.
+    /// Faults that are in progress run to their end.
     faults_end: u64 = 10_000_000, Micros in 0..=FAULTS_END_MAX;
-    /// The time that members have to recover after the faults, in microseconds.
+    /// The time that members have to recover after the faults.
     recovery_timeout: u64 = 20_000_000, Micros in 0..=3_600_000_000;
 }
 

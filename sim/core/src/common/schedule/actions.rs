@@ -64,6 +64,8 @@ impl Field {
 /// The `Action` of any simulator.
 pub trait AnyAction: Clone + Ord {
     const KINDS: &[Kind];
+    /// The doc comment of each kind, in the same order.
+    const DESCRIPTIONS: &[&str];
 
     fn kind(&self) -> &'static Kind;
 
@@ -126,12 +128,13 @@ pub use schedule_field_type as field_type;
 
 /// Defines `Action` from lines of the form `Class "keyword" Variant { FIELDS } [PROPERTIES]`. A
 /// field is a name, optionally with `: Type` and with its notation, `as "key" in Unit`. The order
-/// of the lines is that of simultaneous actions in a generated plan.
+/// of the lines is that of simultaneous actions in a generated plan. `holm-sim actions` prints the
+/// doc comments, so write them for the author of a schedule.
 #[doc(hidden)]
 #[macro_export]
 macro_rules! schedule_actions {
     ($(
-        $(#[$doc:meta])* $class:ident $keyword:literal $name:ident {
+        $(#[doc = $doc:literal])* $class:ident $keyword:literal $name:ident {
             $($field:ident $(: $type:ty)? $(as $key:literal in $unit:ident)?),*
         } $([$($property:ident),*])?
     )*) => {
@@ -139,7 +142,7 @@ macro_rules! schedule_actions {
         /// `lasting` and `period` are in microseconds.
         #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
         pub enum Action {
-            $($(#[$doc])* $name {
+            $($(#[doc = $doc])* $name {
                 $($field: $crate::common::schedule::actions::field_type!($($type)?)),*
             },)*
         }
@@ -161,6 +164,7 @@ macro_rules! schedule_actions {
                         $($($crate::common::schedule::actions::Property::$property),*)?
                     ],
                 }),*];
+                const DESCRIPTIONS: &[&str] = &[$(concat!($($doc, "\n"),*)),*];
 
                 fn kind(&self) -> &'static Kind {
                     enum Position { $($name),* }

@@ -5,6 +5,8 @@ use super::value::{Notation, Value};
 /// Access by key to the settings of any simulator.
 pub trait AnySettings: Default {
     const NOTATIONS: &[Notation];
+    /// The doc comment of each setting, in the order of the notations.
+    const DESCRIPTIONS: &[&str];
 
     /// Panics if there is no such setting, as does [`set`](Self::set).
     fn get(&self, key: &str) -> Value;
@@ -49,16 +51,18 @@ pub trait AnySettings: Default {
 
 /// Defines `Settings` from lines of the form `key: Type = DEFAULT;`. The line of a number continues
 /// with `, Unit in BOUNDS`. Files omit defaults, so a changed default needs a new format version.
+/// `holm-sim settings` prints the doc comments, so write them for the author of a schedule.
 #[doc(hidden)]
 #[macro_export]
 macro_rules! schedule_settings {
     ($(
-        $(#[$doc:meta])* $key:ident: $type:ty = $default:expr $(, $unit:ident in $bounds:expr)?;
+        $(#[doc = $doc:literal])*
+        $key:ident: $type:ty = $default:expr $(, $unit:ident in $bounds:expr)?;
     )*) => {
-        /// The settings of a run.
+        /// The settings of a run. The declaration of each number names its unit.
         #[derive(Clone, Debug, PartialEq, Eq)]
         pub struct Settings {
-            $($(#[$doc])* pub $key: $type,)*
+            $($(#[doc = $doc])* pub $key: $type,)*
         }
 
         impl Default for Settings {
@@ -75,6 +79,7 @@ macro_rules! schedule_settings {
                     Notation::of::<$type>(stringify!($key))
                         $(.written(stringify!($key), Unit::$unit).within($bounds))?
                 ),*];
+                const DESCRIPTIONS: &[&str] = &[$(concat!($($doc, "\n"),*)),*];
 
                 fn get(&self, key: &str) -> Value {
                     match key {

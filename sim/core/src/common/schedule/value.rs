@@ -297,6 +297,11 @@ impl Notation {
         Ok(Value::Number(number))
     }
 
+    /// Returns the lowest and the highest number that the field accepts.
+    pub const fn bounds(&self) -> RangeInclusive<u64> {
+        self.min..=self.max
+    }
+
     pub fn check_bounds(&self, number: u64) -> Result<(), String> {
         if (self.min..=self.max).contains(&number) {
             return Ok(());

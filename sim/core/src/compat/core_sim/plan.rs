@@ -12,6 +12,10 @@ use crate::core_sim::{FixedTopology, schedule};
 /// A complete description of one run of the core simulator: its settings, topology and scheduled
 /// actions. A plan is [generated](Plan::generate) from a seed or [parsed](Plan::parse) from a
 /// schedule file.
+///
+/// A plan runs with `interface current`, and its text ends with a comment that says so, unless it
+/// was read from a file of version 2. It has no reverted disks, so `core_sim::run` and the command
+/// line may run a seed differently.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Plan {
     /// The settings of the members, the network and the disks.

@@ -18,13 +18,14 @@ actions! {
     Link "flap" Flap { a, b, period, lasting }
     /// Multiplies the latency from one member to another by `factor`.
     Link "slow" Slow { from, to, factor, lasting }
-    /// Drops this fraction of the messages from one member to another, in millionths.
+    /// Drops this fraction of the messages from one member to another.
     Link "lossy" Lossy { from, to, millionths, lasting }
-    /// Duplicates this fraction of the messages, in millionths.
+    /// Duplicates this fraction of the messages. A black box gets no duplicates while about 1,000
+    /// messages are in flight.
     Link "duplicate" Duplicate { from, to, millionths, lasting }
-    /// Delays this fraction of the messages, in millionths, so that later ones overtake them.
+    /// Delays this fraction of the messages, so that later ones overtake them.
     Link "reorder" Reorder { from, to, millionths, lasting }
-    /// Limits the bandwidth from one member to another, in bytes per millisecond.
+    /// Limits the bandwidth from one member to another.
     Link "throttle" Throttle { from, to, bytes as "bandwidth" in BytesPerMilli, lasting }
     /// Cuts a member off from all others.
     Link "isolate" Isolate { member, lasting }
@@ -42,9 +43,9 @@ actions! {
     /// Cuts a machine's power after at most `operations` disk operations, and restores it. Does so
     /// `cuts` times, also during recovery.
     Process "power-cut-in-io" PowerCutInIo { member, operations, cuts }
-    /// Cuts a machine's power `soon` disk operations after its log has created or deleted a file,
-    /// and restores the power. Does so `cuts` times. A log write that contains both a new term and
-    /// entries also triggers the cut.
+    /// Cuts a machine's power that many disk operations after its log has created or deleted a
+    /// file, and restores the power. Does so `cuts` times. A log write that contains both a new
+    /// term and entries also triggers the cut.
     Process "power-cut-at-file-change" PowerCutAtFileChange {
         member, soon as "operations" in Plain, cuts
     }
@@ -68,7 +69,7 @@ actions! {
     Disk "fill-disk" FillDisk { member, lasting }
     /// Stalls the disk, so that no operation completes.
     Disk "stall" Stall { member, lasting }
-    /// Adds a latency to each job of the disk, for the rest of the run.
+    /// Adds a latency of up to 10 s to each job of the disk, for the rest of the run.
     Disk "slow-disk" SlowDisk { member, micros as "latency" in Micros } [Scripted]
     /// Kills the process and corrupts the newest log segment: flips a bit, zeroes the segment's
     /// end, truncates the segment or deletes it.
@@ -86,7 +87,7 @@ actions! {
     /// Restarts the member with a record of past leaderships that contradicts its log.
     Disk "stale-history" StaleHistory { member } [Scripted]
 
-    /// Runs a member's clock at this rate, in thousandths of real time.
+    /// Runs a member's clock at this rate, relative to real time.
     Clock "clock-rate" ClockRate { member, permille, lasting }
     /// Makes a member's clock jump forward.
     Clock "clock-jump" ClockJump { member, millis as "by" in Millis }
@@ -101,24 +102,29 @@ actions! {
     Operator "remove" Remove { member, at: Recipient }
     /// Removes the leader.
     Operator "remove-leader" RemoveLeader {}
-    /// Replaces some members by others, through a joint configuration.
+    /// Replaces some members by others, through a joint configuration. Each key may name several
+    /// members, as in `member=4,5 leaves=1,2`.
     Operator "replace" Replace { member: Members, leaves: Members, at: Recipient }
     /// Transfers leadership.
     Operator "transfer" Transfer { member }
-    /// Lets a member's election timer expire now.
+    /// Lets a member's election timer expire now. The member may lose. With check-quorum, the
+    /// minimum timeout must have passed since its start and since it heard a leader. After a new
+    /// connection, it needs a round trip first.
     Operator "campaign" Campaign { member } [Scripted]
-    /// Makes a member take a snapshot now, and compact its log up to it.
+    /// Makes a member take a snapshot now, and compact its log up to it. The snapshots of
+    /// `snapshot_entries` compact the log only up to the previous one. A crash before the snapshot
+    /// is saved loses it.
     Operator "snapshot" Snapshot { member }
     /// Postpones the retries of all clients, which would make a long fault expensive.
     Operator "pause-retries" PauseRetries { lasting } [Scripted]
 
-    /// Sets a key, through the member `at`.
+    /// Sets a key, and returns its previous value.
     Client "put" Put { client, key, value, at }
-    /// Adds a number to a key, through the member `at`.
+    /// Adds a number to a key.
     Client "add-to" AddTo { client, key, value, at }
-    /// Reads a key with ReadIndex (a heartbeat round), through the member `at`.
+    /// Reads a key with ReadIndex (a heartbeat round).
     Client "read" Read { client, key, at }
-    /// Reads a key under the leader's lease, through the member `at`.
+    /// Reads a key under the leader's lease, which needs check-quorum.
     Client "lease-read" LeaseRead { client, key, at }
 }
 

@@ -17,19 +17,23 @@ settings! {
     /// Whether each step happens as written or fails the run. Otherwise the simulator skips or
     /// alters the steps that the cluster might not survive.
     exact: bool = false;
-    /// The calls through which members drive the Raft core.
+    /// The calls through which members drive the Raft core. `released` selects the deprecated
+    /// calls, with which members exchange no reports.
     interface: Interface = Interface::Current;
-    /// How closely the simulated driver follows the real one.
+    /// How closely the simulated driver follows the real one. `simplified` is the driver of version
+    /// 2, without commit hints, fast opening or salvage.
     fidelity: Fidelity = Fidelity::Full;
-    /// Whether disks, timers and the driver use all the freedom of their contracts.
+    /// Whether disks, timers and the driver use all the freedom of their contracts, such as late
+    /// ticks and split appends.
     adversarial: bool = false;
     /// The number of members.
     members: u64 = 3, Plain in 1..=64;
-    /// The number of members that found the cluster as voters. The others can be added later.
+    /// The number of members that found the cluster as voters; by default all. The others can be
+    /// added later.
     voters: u64 = 3, Plain in 1..=64;
     /// Whether members relay messages for each other.
     relaying: bool = true;
-    /// The length of a tick, in microseconds of a member's clock.
+    /// The length of a tick, by a member's clock.
     tick: u64 = 10_000, Micros in 1_000..=1_000_000;
     /// The minimum election timeout, in ticks.
     election_ticks: u64 = 15, Plain in 2..=1_000;
@@ -37,9 +41,11 @@ settings! {
     election_ticks_max: Option<u64> = None, Plain in 2..=10_000;
     /// The heartbeat interval, in ticks.
     heartbeat_ticks: u64 = 3, Plain in 1..=100;
-    /// Whether pre-vote is enabled.
+    /// Whether a member asks if it could win before it raises its term. In Holm's core, pre-vote
+    /// needs `check_quorum`.
     pre_vote: bool = true;
-    /// Whether a leader without a quorum steps down, and a member with a leader refuses votes.
+    /// Whether a leader without a quorum steps down, and a member with a leader refuses votes. By
+    /// default, it equals `pre_vote`.
     check_quorum: bool = true;
     /// The maximum number of entries in one `Append` message.
     append_entries_max: u64 = 64, Plain in 1..=1_024;
@@ -49,53 +55,60 @@ settings! {
     install_log_bytes_max: u64 = 8_192, Bytes in 1..=1_073_741_824;
     /// The number of applied entries between two snapshots.
     snapshot_entries: u64 = 40, Plain in 1..=1_000_000;
-    /// The size of a snapshot chunk, in bytes.
+    /// The size of a snapshot chunk.
     snapshot_chunk_bytes: u64 = 100, Bytes in 1..=1_048_576;
-    /// The maximum time for which a member batches inputs before processing them in one iteration,
-    /// in microseconds. With 0, each input is processed at once.
+    /// The maximum time for which a member batches inputs before processing them in one iteration.
+    /// With 0, each input is processed at once.
     batch_window: u64 = 0, Micros in 0..=1_000_000;
     /// The number of most recent entries that are sent from memory. Older entries are read from the
     /// log.
     recent_entries: u64 = 64, Plain in 0..=1_000_000;
-    /// The differences between members.
+    /// The differences between members. Each level includes the previous ones. With
+    /// `snapshot-bytes`, equal states have different snapshots. With `settings`, each start draws
+    /// its own settings. With `adaptive`, most members have priorities and adapt their timeouts.
+    /// With `wide-area`, all members adapt, and clients wait longer.
     variation: Variation = Variation::None;
-    /// The size of a log segment, in bytes.
+    /// The size of a log segment.
     segment_bytes: u64 = 16_384, Bytes in 2_048..=1_073_741_824;
-    /// The clock drift bound that leases assume, in thousandths.
+    /// The clock drift bound that leases assume.
     drift: u64 = 100, Permille in 0..=900;
-    /// Whether the faults stay within what Holm tolerates.
+    /// Whether the faults stay within what Holm tolerates. `beyond-drift` lets clocks drift further
+    /// than leases assume. `beyond-disks` needs the node simulator.
     mode: Mode = Mode::Within;
-    /// The exclusive upper bound of a command's padding, in bytes.
+    /// The exclusive upper bound of a command's padding.
     padding: u64 = 61, Bytes in 1..=65_536;
     /// The number of keys that clients use.
     keys: u64 = 4, Plain in 1..=1_000;
-    /// The timeout of a scheduled request's first attempt in the safety phase, in microseconds.
-    /// With 0, it is that of any other attempt.
+    /// The timeout of a scheduled request's first attempt in the safety phase. With 0, it is that
+    /// of any other attempt.
     client_patience: u64 = 0, Micros in 0..=10_000_000;
     /// The distribution of latencies.
     latency: Latency = Latency::Uniform;
-    /// The fraction of messages that are lost, in millionths.
+    /// The fraction of messages that are lost.
     loss: u64 = 0, Millionths in 0..=1_000_000;
-    /// The fraction of messages that arrive twice, in millionths.
+    /// The fraction of messages that arrive twice.
     duplicates: u64 = 0, Millionths in 0..=1_000_000;
-    /// The maximum delay of a duplicate message, in microseconds.
+    /// The maximum delay of a duplicate message.
     duplicate_delay: u64 = 300_000, Micros in 0..=10_000_000;
-    /// The fraction of messages that are reordered, in millionths.
+    /// The fraction of messages that are reordered.
     reorders: u64 = 0, Millionths in 0..=1_000_000;
-    /// The minimum duration of a disk job, in microseconds.
+    /// The minimum duration of a disk job.
     disk_low: u64 = 50, Micros in 0..=1_000_000;
-    /// The maximum duration of a disk job, in microseconds.
+    /// The maximum duration of a disk job.
     disk_high: u64 = 4_000, Micros in 0..=10_000_000;
-    /// The time at which the safety phase and all faults end, in microseconds.
+    /// The time at which the safety phase and all faults end, including `relaying off` and `loss`.
+    /// By default, that is 1 s after the last action or expectation ends.
     faults_end: u64 = 8_000_000, Micros in 0..=FAULTS_END_MAX;
-    /// The time without progress after which the liveness phase fails, in microseconds.
+    /// The time without progress after which the liveness phase fails. The default is at least five
+    /// of the longest election timeouts.
     recovery_timeout: u64 = 30_000_000, Micros in 0..=1_000_000_000_000;
     /// Whether one member stays down in the liveness phase, provided that the others keep a quorum.
     /// If the cluster has a witness and is redundant, a whole island stays down.
     keep_down: bool = false;
-    /// The number of clients in the benchmark that ends the run, or 0 for no benchmark.
+    /// The number of clients in the benchmark that ends the run, or 0 for no benchmark. An
+    /// adversarial run has none.
     benchmark_clients: u64 = 0, Plain in 0..=64;
-    /// The latency that the leader's disk gets during the benchmark, in microseconds.
+    /// The latency that the leader's disk gets during the benchmark.
     slow_leader: u64 = 0, Micros in 0..=10_000_000;
 }
 
