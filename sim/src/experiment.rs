@@ -1,7 +1,8 @@
 //! Experiments: measurements of consensus cores in the scenarios that a TOML file describes.
 //!
 //! The file has sites and their links, a workload, faults, settings to vary and a number of seeds.
-//! The manual's page on experiments lists the keys. The same file always gives the same report.
+//! `sim/experiments/reference.toml` in Holm's repository explains every key. The same file always
+//! gives the same report.
 //!
 //! ```
 //! use holm_sim::experiment::{Experiment, Subject};

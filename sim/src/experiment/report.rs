@@ -538,6 +538,17 @@ impl Report {
     /// Writes `report.html`, `summary.csv`, `runs.csv` and `timeline.csv` into `directory`, which
     /// is created if necessary.
     ///
+    /// - `summary.csv` has a row for each scenario and metric, with the counts of a [`Summary`].
+    /// - `runs.csv` has a row for each scenario and seed. The longest pause is a lower bound unless
+    ///   `pause_ended`, and the longest failover unless `unrecovered` is 0. Only the summary says
+    ///   whether a time without a leader is a lower bound.
+    /// - `timeline.csv` has the mean latency, throughput and failures in 50 intervals of the
+    ///   measured time. A latency belongs to the time when its request was due.
+    ///
+    /// Each row names Holm's version, commit and mutation, and has a column for each varied
+    /// setting. The column `ci95` is half the width of the 95% confidence interval (Student's t)
+    /// for the runs' means. A plot against a setting spaces the setting's values equally.
+    ///
     /// # Errors
     /// Fails if a file can't be written.
     pub fn write(&self, directory: &Path) -> io::Result<()> {

@@ -23,6 +23,12 @@ fn row(report: &Report, metric: &str, series: &str) -> Summary {
 }
 
 #[test]
+fn reference_file_runs() {
+    let report = run(include_str!("../../experiments/reference.toml"), 1);
+    assert_eq!(report.summary("failover").count(), 4);
+}
+
+#[test]
 fn latency_and_bytes_follow_the_link() {
     let report = run(
         r#"
