@@ -9,7 +9,30 @@ const CSV_HEADER: &str = "mutation,class,target,seed,result,executions,seconds,f
 /// The class of the mutations that the plan does not exclude.
 const SAFETY: &str = "safety";
 
+const METHOD: &str = "\
+Each mutation is fuzzed in one process, from an empty corpus, with libFuzzer's default mutators and
+input lengths. An input that runs for 10 s is a failure too. The first failing input is kept as
+target/fuzz-mutations/TARGET/MUTATION.input. Runs share that directory, so start one at a time.
+
+Columns:
+  mutation    the bug
+  class       `safety`, or the reason for its exclusion in fuzz/mutations.toml
+  target      the target that fuzz/mutations.toml assigns
+  seed        libFuzzer's seed
+  result      found      an input fails, and passes without the mutation
+              invalid    that input also fails without the mutation
+              missed     no input failed
+              unreached  see below
+  executions  the inputs until the failure or the time limit
+  seconds     the elapsed time until then
+  failure     the first line of the failed check's message
+
+A run of all mutations first fuzzes each target without one, for the same time and with the same
+seed. A mutation whose code that run never executed is `unreached`, and is not fuzzed. Named
+mutations and those of --safety are always fuzzed.";
+
 #[derive(clap::Args)]
+#[command(after_help = METHOD)]
 pub(crate) struct Args {
     /// Only these mutations.
     mutations: Vec<String>,

@@ -1,5 +1,7 @@
 //! Snapshots of the replicated state, backups, and a database's receipts: see
 //! `holm_runtime::fuzzing::fuzz_snapshots`.
+//!
+//! A restored replica must have the same hash, and a flipped bit must be detected.
 #![no_main]
 
 libfuzzer_sys::fuzz_target!(|data: &[u8]| {

@@ -1,4 +1,6 @@
 //! The HTTP fast path, compared with hyper: see `holm::server::fuzz::fuzz_fast_path`.
+//!
+//! hyper must parse each request of the fast path in the same way, and send the same response.
 #![no_main]
 
 libfuzzer_sys::fuzz_target!(|data: &[u8]| {

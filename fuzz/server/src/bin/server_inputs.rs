@@ -1,5 +1,8 @@
 //! Query strings, headers, request bodies, exports, settings and command lines: see
 //! `holm::server::fuzz::fuzz_inputs`.
+//!
+//! Values must survive a round trip and stay within their limits, and messages must have no control
+//! characters.
 #![no_main]
 
 libfuzzer_sys::fuzz_target!(|data: &[u8]| {

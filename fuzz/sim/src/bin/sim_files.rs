@@ -1,4 +1,6 @@
 //! The simulator's schedules, experiments and traces: see `holm_sim::fuzz_files`.
+//!
+//! The control characters in the output of a program under test must be escaped.
 #![no_main]
 
 libfuzzer_sys::fuzz_target!(|data: &[u8]| {
