@@ -2,6 +2,16 @@
 //! and read over HTTP at any member, while members are killed, frozen or partitioned. Afterwards
 //! Holm's checker and porcupine-rs must both find each key's history linearizable. Otherwise the
 //! program keeps the history and the members' logs in `failures`, and exits with code 1.
+//!
+//! A run also fails if a checker leaves a key undecided, if fewer than 500 reads or 500 writes are
+//! answered, or if some kind of fault has never forced a failover. The directory of a failed run
+//! has these files:
+//!
+//! - `history.jsonl` has each request, response and fault, in order. The program prints a command
+//!   that selects one key.
+//! - `porcupine.txt` has the verdict of porcupine-rs on each key.
+//! - `load-N.html` is a timeline for each of the first three keys that porcupine-rs rejects.
+//! - `member-N.log` is a member's log.
 
 mod checkers;
 mod clients;
