@@ -1,6 +1,16 @@
 //! Full snapshots of a database for followers. A leader's own snapshots are checkpoints without the
 //! database, so [`Exporter`] saves the database only when a follower needs it, and keeps the result
 //! only until the transfers end.
+//!
+//! When the Raft core offers a snapshot to a connected follower, the driver takes a view of the
+//! database and saves it into temporary files. The core repeats its offer until this *export* is
+//! ready, so the core needs no special rule. All followers share one export. Meanwhile the leader
+//! keeps taking checkpoints, but retains the log after the export until that log is as large as the
+//! export.
+//!
+//! The follower stores the full snapshot like any other, loads it, and at once replaces the file
+//! with a checkpoint at the same index. The time of a restart therefore does not depend on the size
+//! of the database.
 
 use super::applier_handle::ApplierHandle;
 use crate::config::blocking::run_blocking;

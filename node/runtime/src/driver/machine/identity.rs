@@ -3,6 +3,23 @@
 //! A member is *established* once it has applied the cluster's log, and then records its identity.
 //! Until then it accepts Raft messages only from peers whose identity it has compared with its own.
 //! A program that was started by mistake therefore gets no votes, and finds no leader to write to.
+//!
+//! # New databases
+//!
+//! The log applies to the *initial state*, which is the contents of a new database. Each member
+//! records a hash of that state and the state machine's name in the file `state-machine`, and sends
+//! both with its capabilities. A cluster forms only if no founder's database is larger than
+//! another's.
+//!
+//! A later database without receipts gets no entry until it has been compared with the member's
+//! record, or else with the leader's:
+//!
+//! - A database with the same hash applies the log.
+//! - If the database is smaller, the member keeps a copy of it, and fetches a peer's database.
+//! - If the database is larger, the member refuses to run.
+//! - The comparison is inconclusive if the database has the same size or another `STATE_VERSION`,
+//!   or if there is no record. The member keeps a copy, and fetches a peer's database unless all
+//!   peers run older releases.
 
 use super::applier_handle::{ApplierHandle, Hold};
 use super::initial_state::{StoredCopy, UncheckedState, log_difference};

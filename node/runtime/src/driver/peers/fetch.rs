@@ -2,6 +2,13 @@
 //!
 //! The transfer runs outside the Raft protocol, so the member keeps acknowledging entries and can
 //! even lead. Any member with a database can be the source.
+//!
+//! The Raft core's own transfer would not do. It suspends replication, and its source must lead,
+//! although the members without a database may have the only electable logs.
+//!
+//! The member applies nothing meanwhile. The fetched snapshot must reach at least the index of the
+//! member's newest snapshot. Once its own log has committed the fetched snapshot's last entry, the
+//! member saves that snapshot, compacts its log up to it, and loads it.
 
 use crate::config::blocking::run_blocking;
 use crate::config::environment::Environment;

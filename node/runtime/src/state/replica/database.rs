@@ -1,8 +1,9 @@
 //! The part of a replica that runs a durable state machine: transactions, resuming after a restart,
-//! and the two kinds of snapshot. `docs/internals/durable-state.md` has the crash rules.
+//! and the two kinds of snapshot.
 //!
 //! A *checkpoint* holds only Holm's own state, and relies on the synced database for the rest. A
-//! *full snapshot* also holds an *image*, the bytes of `DurableStateMachine::save`.
+//! *full snapshot* also holds an *image*, the bytes of `DurableStateMachine::save`. The manual
+//! calls a checkpoint a *metadata snapshot*.
 //!
 //! ```text
 //!  0         1              9              17
@@ -11,6 +12,48 @@
 //! │ u8 = 5  │ u64, plain   │ compressed   │ state, with zstd  │ zstd         │ u64, plain    │
 //! └─────────┴──────────────┴──────────────┴───────────────────┴ ─ ─ ─ ─ ─ ─ ─┴ ─ ─ ─ ─ ─ ─ ─ ┘
 //! ```
+//!
+//! # Starting
+//!
+//! Each transaction stores a *receipt*, which records the database's owner, its last entry, and the
+//! replies that the batch has cached. Below, S is the index of the newest snapshot, and D is the
+//! last index in the newest receipt. The first case that matches applies:
+//!
+//! - If `LOADING_MARKER` exists, the member ignores the database's contents, and loads the image.
+//! - If the newest receipt has another owner, the member refuses to start.
+//! - If D < S and the snapshot has an image, the member loads the image.
+//! - If D < S and the snapshot is a checkpoint, the member fetches an image from a peer. The only
+//!   member of a cluster refuses to start.
+//! - If D > S, and the log neither has entry D nor records its loss to corruption, the member
+//!   refuses to start. Only entries that are durable in the member's own log are applied, so a
+//!   database is never ahead of an intact log.
+//! - Otherwise the member replays the entries S+1 to D for Holm's own state only, with the replies
+//!   from the receipts, and then applies the rest.
+//!
+//! Reads, watches, backups and exports wait until the replay has reached D, because the database is
+//! ahead of Holm's own state until then.
+//!
+//! If corruption has destroyed a snapshot, the replay may begin before the oldest receipt. A member
+//! that then misses a receipt fetches an image. Without corruption, a missing receipt means that
+//! the database has broken its contract, and the member stops.
+//!
+//! # Crash rules
+//!
+//! If the database fails, the member stops, and no caller of the open transaction gets a reply.
+//!
+//! Each rule below ends with the mutations that break it.
+//!
+//! - `sync` precedes each checkpoint, because the log before a checkpoint is deleted
+//!   (`CheckpointWithoutSync`).
+//! - Commands up to D are not applied again, because they would take effect twice
+//!   (`CommandsAppliedAgain`).
+//! - A receipt has the replies that its batch has cached, because the replay must rebuild the same
+//!   retry cache as on the other members (`ReceiptsWithoutReplies`).
+//! - A receipt's key is reused only once the *older* retained snapshot covers the receipt, because
+//!   a start may fall back to that snapshot (`ReceiptsReleasedEarly`).
+//! - `LOADING_MARKER` is durable before `load`, and is removed only after a commit and a `sync`.
+//!   `load` need not be atomic, and an image may bring another member's receipts
+//!   (`InterruptedLoadIgnored`, `LoadNotSynced`).
 
 use super::frozen::{EncodeFn, Encoded, OwnState};
 use super::{Replica, ReplicaError, frozen};
