@@ -3,6 +3,11 @@
 //!
 //! Each part of the core names its own deadline, in ticks from now. A deadline may be too early,
 //! which costs a wake-up, but never too late.
+//!
+//! The deadline is therefore the next tick while a decision depends on changing measurements: for
+//! example while commits are paced, a link is congested, a handover or a compaction waits for a
+//! follower, or the leader is overdue. A write that waits for a disk or a quorum names only the
+//! limit of its wait.
 
 #[cfg(test)]
 mod tests;

@@ -7,6 +7,8 @@
 //! log reserves space for terms, votes, truncations and compactions, so these records are still
 //! written. Entries wait in memory, and the whole write is retried periodically. A write that the
 //! driver has *deferred* is merged back too, but waits as a whole until the driver asks for it.
+//!
+//! The entries that wait in memory for space do not count in the member's votes.
 
 use crate::limit::{self, Limit};
 use crate::mutation::bug;

@@ -1,5 +1,5 @@
-//! The rules for the parts of `raft-core`, which `docs/internals/architecture.md` shows. They are
-//! not plain layers, because the protocol and its extensions call each other.
+//! The rules for the parts of `raft-core`, which `raft-core/src/lib.rs` lists. They are not plain
+//! layers, because the protocol and its extensions call each other.
 
 use super::{first_name, first_names, leaves_through_super, shipped, sources};
 

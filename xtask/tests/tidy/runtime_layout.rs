@@ -1,4 +1,4 @@
-//! The parts of the driver and of the handle, which `docs/internals/architecture.md` shows.
+//! The parts of the driver and of the handle. Each imports only from those that follow it here.
 
 use super::check_layers;
 

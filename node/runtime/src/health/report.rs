@@ -158,6 +158,7 @@ fn serialize_problem<S: Serializer>(
 
 /// A running member's report, of which each component updates its own fields. Its `status` stays
 /// empty: the released channel has that, and a second copy at each tick would be costly.
+/// Code that needs both locks takes that of the channel first.
 #[derive(Clone, Default)]
 pub(crate) struct SharedReport(Arc<RwLock<MemberReport>>);
 

@@ -7,6 +7,10 @@
 //! in response. A node that is not part of the configuration is refused. A witness never writes
 //! the configuration, because it could make itself a data member.
 //!
+//! The first configuration is the entry at index 1 of term 1. Its writer responds once that entry
+//! is durable, and the others write the same entry. From then on, the replicated configuration
+//! takes precedence over the topology file.
+//!
 //! A member that has a configuration never announces itself. One survivor in the topology therefore
 //! keeps wiped members from forming a second cluster, whether it is reachable or not.
 //! `listening` covers the survivors that the topology lacks.

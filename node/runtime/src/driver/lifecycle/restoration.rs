@@ -2,6 +2,9 @@
 //!
 //! A member saves the backup as a snapshot with the metadata of the cluster's `Origin`. Before that
 //! is durable, a crash has no effect. Afterwards, an ordinary start completes the work.
+//!
+//! The founder draws the origin's epoch and first index, and the snapshot lies at that index. Each
+//! member restarts its Raft core on the saved snapshot.
 
 use super::formation::Founders;
 use crate::config::blocking::run_blocking;

@@ -353,6 +353,7 @@ impl SharedState {
     /// Estimates the current log time, the clock that leaders stamp on entries: the time of the
     /// last applied entry, plus the local time elapsed since. Log time stands still without a
     /// leader, so the estimate then runs ahead, and the next leader's entries set it back.
+    /// Session tokens expire by this estimate, because for them an early expiry is the safe error.
     pub fn now(&self) -> LogTime {
         let current = self.read();
         LogTime(current.position.time.0.saturating_add(self.elapsed_ms(&current)))
