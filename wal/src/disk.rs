@@ -60,6 +60,9 @@ pub enum Durability {
 ///
 /// [`RealDisk`](crate::RealDisk) uses the file system, and [`MemoryDisk`](crate::MemoryDisk) keeps
 /// files in memory.
+///
+/// A disk is shared as `Arc<dyn Disk>`. A dynamic call is negligible next to a disk write, whereas
+/// a type parameter would appear in every signature above the disk.
 pub trait Disk: Send + Sync {
     /// Returns whether synced data is persistent or volatile.
     fn lasts(&self) -> Durability {

@@ -1,5 +1,9 @@
 //! The compilers for other targets. [`cargo_for`] returns a cargo command for a target, after it
 //! has installed what is missing into `target/cross`.
+//!
+//! The static binaries are built with Zig and musl. One download then compiles and links the C code
+//! of ring, zstd and mimalloc for every target, whereas GCC needs a toolchain for each. The
+//! ordinary build stays dynamic, so that `LD_PRELOAD` can inject disk faults.
 
 use super::{cargo, output, root, run, target};
 use std::path::{Path, PathBuf};

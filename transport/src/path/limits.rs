@@ -10,6 +10,10 @@
 //! Each size is a binary logarithm, rounded down. Versions up to 0.1.3 send zeros there, and echo
 //! any number. They close the connection on a frame above their limit, which is how [`PeerLimits`]
 //! discovers that limit.
+//!
+//! The limits can't travel in the handshake, because insecure routes through relays have none. Nor
+//! can they travel in the link-state record, because earlier versions reject a longer one. Every
+//! version echoes and relays any ping.
 
 use crate::config::Limits;
 use crate::peer::ProcessId;

@@ -2,6 +2,9 @@
 //! Files are mapped only on Linux; elsewhere a [`Map`] has no mapping, and only tracks which bytes
 //! are writable.
 //!
+//! Windows cannot remove mapped files, and OpenBSD's mappings do not reflect writes. Plain reads
+//! behave the same everywhere, so tests on Linux cover them.
+//!
 //! # Soundness
 //!
 //! `Map::borrowed_end` is the end of the highest range that was read. References (`MappedSlice`)

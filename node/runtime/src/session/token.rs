@@ -16,6 +16,9 @@
 //!
 //! Version 3 is for a state that has a field with `Since`. Its sealed part begins with the state
 //! version as a varint, because the same bytes may be another state in another version.
+//!
+//! The cipher is not AES-GCM, whose nonces are too short to be chosen at random by many members
+//! under one key.
 
 use crate::cluster::id::ClusterId;
 use crate::state::system::wrapping::{NONCE_BYTES, TAG_BYTES};

@@ -25,6 +25,8 @@ pub struct Member {
     /// The member's share of the keys in rendezvous hashing, relative to the other
     /// members' weights. A member with weight 0 owns no keys. Default: 1. The value
     /// `u16::MAX` marks the [witness](Self::witness), which owns no keys either.
+    // The weight carries the mark because the released `Member` types can't take another field.
+    // The mark never comes from the witness itself.
     pub weight: u16,
 }
 

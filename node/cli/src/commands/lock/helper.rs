@@ -80,6 +80,9 @@ impl Launch {
 
 /// Returns whether the command stays in this process group, where the terminal and the shell treat
 /// it as if there were no wrapper. Without a process table, it needs its own group to be found.
+///
+/// Handing the terminal to another process group would take it from the rest of a pipeline, and
+/// hide Ctrl-C from the calling script.
 pub(super) fn uses_job_control() -> bool {
     Process::current().is_some() && File::open("/dev/tty").is_ok()
 }

@@ -3,7 +3,8 @@
 //! session token that was sealed under an earlier epoch is rejected.
 //!
 //! An epoch is dropped once all sessions from before it have expired. The subject's next epoch is
-//! still higher, because log indexes only increase.
+//! still higher, because log indexes only increase. A counter for each subject would have to be
+//! kept forever, or it could make a revoked token valid again.
 
 use holm_raft_core::{Index, LogTime, bug};
 use holm_state::collections::expiring::{Entry, Expiring};
