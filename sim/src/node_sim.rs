@@ -10,6 +10,9 @@
 //! of the first configuration, and the *nemesis* injects the faults. Holm's manual has the other
 //! terms.
 //!
+//! Each folder imports only from later ones in this list: `couriers`, `runner`, `scenarios`,
+//! `faults`, `workloads`, `world`, `checkers`, `context`, `schedule`.
+//!
 //! Any build can generate, parse and format plans. Running a plan requires `--cfg madsim`.
 
 pub(crate) mod courier_schedule;

@@ -1,5 +1,12 @@
 //! `cargo xtask dead-checks`: lists the places in the simulators that could report a violation, but
 //! that no mutation and no test has made report one. Such a check may be unable to fail.
+//!
+//! A run normally ends at its first violation, which would hide the checks behind it. The command
+//! therefore also lets a few seeds of each mutation continue, with `mutants --past-violations`. A
+//! place is a call of `ensure`, `report!` or their like, so several conditions that share one call
+//! count once.
+//!
+//! The file of `--reached` names lines, so it is valid for only one version of the source.
 
 use crate::{cargo, output, root, run, target};
 use std::collections::BTreeSet;

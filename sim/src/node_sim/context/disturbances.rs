@@ -2,6 +2,17 @@
 //!
 //! The simulated network, disks and machines write this record themselves, so it covers every fault
 //! and every scenario without knowing the plan.
+//!
+//! An error is excused only under these conditions:
+//!
+//! - `Timeout`, `SlowMaintenance`: a fault, a membership change, a requested transfer or the
+//!   recovery from one overlaps the request. These also apply if the machine is not a member, if a
+//!   lowered queue between members was full, or if the slowest transmissions and disk jobs during
+//!   the request add up to about its timeout.
+//! - `MemberStopped`: the member's process has ended within the last `recovery_timeout`. Otherwise
+//!   the member must cease to apply entries, and end.
+//! - `LimitReached`: the run can reach the limit, and a member has hit it within the last two
+//!   request timeouts.
 
 use super::RunState;
 use super::findings::{now, report, trace_note};

@@ -2,6 +2,13 @@
 //!
 //! A random crash rarely falls between two particular operations. A run is deterministic, so the
 //! calls of a run without the fault are also those of each repetition, up to its fault.
+//!
+//! Each method of the simulated disk reaches the device through one hook, so every method is
+//! numbered. Of the network, only dials, listens and accepts are numbered, because other faults
+//! break its streams. Any call may get an error, but only a call that changes a disk gets a crash.
+//!
+//! An interrupted command of the operator is repeated as the manual says. After the fault, the
+//! steps of an exact schedule need not run as written.
 
 use super::generate::short::PROCEDURES;
 use super::{CallFault, Plan, streams};

@@ -1,5 +1,9 @@
 //! Turns some plans into runs in which a cluster could become slow or stuck: slow disks, a leader
 //! that can't commit, or faults of up to hours. Others only end with a benchmark.
+//!
+//! A leader can't commit in two situations. In a partial partition without relays, it reaches only
+//! a quorum with a stalled or full disk. With dropped entries, its links deliver heartbeats, but no
+//! entries.
 
 use super::{DEGRADATION_STREAM, long_faults, slow_disks, spread, stuck_leaders};
 use crate::common::random::Random;
