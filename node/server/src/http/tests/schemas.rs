@@ -1,9 +1,12 @@
 //! Tests that a client generated from the OpenAPI document can read the responses: every JSON body
 //! in any router test matches its schema, and the schemas have a form that generators can use.
+//! The schemas of the status must also list every field.
 
-use super::TestResponse;
 use super::openapi::{DOCUMENT, pattern};
+use super::{TestResponse, leader_api, send};
 use axum::http::Method;
+use holm_runtime::StateProblem;
+use holm_runtime::health::report::MemberReport;
 use serde_json::{Value, json};
 
 /// Panics if the body of a JSON response contradicts its schema in the document.
@@ -90,6 +93,85 @@ fn nested_mismatch_is_found() {
     assert_eq!(validate(schema, &Value::Null), Ok(()));
     assert_eq!(validate(schema, &json!({ "losses": [{}] })), Err("losses: site is missing".into()));
     assert!(validate(schema, &json!({ "warnings": [null] })).is_err());
+}
+
+/// Returns the paths of the fields within `value`, at any depth, that `schema` does not list.
+fn undocumented_fields(schema: &Value, value: &Value) -> Vec<String> {
+    let schema = resolve(schema);
+    let mut paths = Vec::new();
+
+    for element in value.as_array().into_iter().flatten() {
+        paths.extend(undocumented_fields(&schema["items"], element));
+    }
+
+    for (name, field) in value.as_object().into_iter().flatten() {
+        let property = schema["properties"].get(name).unwrap_or(&schema["additionalProperties"]);
+        if property.is_null() {
+            paths.push(name.clone());
+            continue;
+        }
+        for path in undocumented_fields(property, field) {
+            paths.push(format!("{name}.{path}"));
+        }
+    }
+    paths
+}
+
+/// Returns the schema of the successful response to `GET path`.
+fn response_schema(path: &str) -> &'static Value {
+    &DOCUMENT["paths"][path]["get"]["responses"]["200"]["content"]["application/json"]["schema"]
+}
+
+/// Returns a report in which each optional field has a value, and each list has an element.
+fn full_report() -> MemberReport {
+    let fixture = include_str!("full_status.json");
+    let mut report: MemberReport = serde_json::from_str(fixture).expect("a status");
+
+    // This field is not deserialized.
+    report.state.as_mut().expect("a data member").state_problem = Some(StateProblem::Stalled);
+    report
+}
+
+#[test]
+fn status_schema_lists_every_field() {
+    let schema = response_schema("/v1/status");
+    let mut status = json!(full_report());
+    assert_eq!(validate(schema, &status), Ok(()));
+    assert_eq!(undocumented_fields(schema, &status), Vec::<String>::new());
+
+    status["members"][0]["new"] = json!(1);
+    assert_eq!(undocumented_fields(schema, &status), ["members.new"]);
+}
+
+/// The JSON omits an optional field that is empty, so a new one would escape the test above. The
+/// debug output omits nothing.
+#[test]
+fn full_report_leaves_only_unserialized_fields_empty() {
+    let debug = format!("{:#?}", full_report());
+
+    let mut empty_fields = Vec::new();
+    for line in debug.lines() {
+        let Some((name, value)) = line.trim().split_once(": ") else { continue };
+        if ["None,", "[],", "{},"].contains(&value) {
+            empty_fields.push(name);
+        }
+    }
+
+    // The `members` are those of the placement.
+    assert_eq!(empty_fields, ["situation", "members", "active_deliveries"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn cluster_and_members_schemas_list_every_field() {
+    let router = leader_api().await;
+    for path in ["/v1/cluster", "/v1/members"] {
+        let body = send(&router, "GET", path, "").await.json();
+
+        // The schema of `/v1/cluster` refers its reader to `/v1/status` for each member's status.
+        let mut fields = undocumented_fields(response_schema(path), &body);
+        fields.retain(|field| !field.starts_with("members.status."));
+        assert_eq!(fields, Vec::<String>::new(), "{path}");
+    }
 }
 
 /// Returns whether an object is defined anywhere below `schema`, instead of being referenced.
