@@ -2,7 +2,9 @@
 //!
 //! The last 5% of the table, in keys and in bytes, is reserved for clients that have used little of
 //! the table through this member. The table does not record clients, so [`Quotas`] tracks their
-//! usage locally.
+//! usage locally. Once a client exceeds its quota for conflict replies, a member therefore assumes
+//! the same load on every member. If that load would reach the reserved part, the member rejects
+//! the client's new requests that have both `expect` and an `Idempotency-Key`.
 
 use super::idempotency::IdempotencyKey;
 use super::{App, ClientInfo};

@@ -14,6 +14,13 @@ const SLOW_SYNC_MS: u64 = 100;
 const RECOVERY_MS: u64 = 10_000;
 
 /// Returns this member's current sync time, and the state of its commits.
+///
+/// Commits are stalled if entries wait, and no voter has come closer to the next commit for the
+/// longest of three times: `OUTAGE_MS_MIN`, the core's stall limit of at least four election
+/// timeouts, and four syncs of the slowest working data voter, up to 10 s. The transmission of a
+/// large entry or a snapshot counts as progress.
+///
+/// The sync time is a median, so after a sudden slowdown the first three syncs may count as stalls.
 pub(crate) fn write_health(cx: &Context) -> WriteHealth {
     // Even the fastest sync may span one tick.
     let sync_ms = cx.raft.sync_millis();

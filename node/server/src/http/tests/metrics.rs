@@ -3,6 +3,7 @@
 
 use super::*;
 use holm_runtime::config::metrics::{Metrics, MetricsRecorder};
+use holm_runtime::health::diagnosis::ProblemCode;
 use holm_runtime::health::report::{ClusterReport, MemberReport};
 use holm_runtime::health::status::{LinksStatus, MemberStatus};
 use std::collections::{BTreeMap, BTreeSet};
@@ -344,6 +345,21 @@ fn each_documented_refusal_reason_starts_at_zero() {
     let text = render_sample();
     let found = text.lines().filter(|line| line.starts_with("holm_connections_refused_total"));
     assert_eq!(found.map(String::from).collect::<BTreeSet<_>>(), expected);
+}
+
+#[test]
+fn each_problem_code_has_a_troubleshooting_section() {
+    // The enum has no list of its variants, but serde's error for an unknown one quotes them all.
+    let error = serde_json::from_value::<ProblemCode>(json!("?")).unwrap_err().to_string();
+    let (_, expected) = error.split_once("expected one of").expect("a list of the variants");
+    let codes: BTreeSet<_> = expected.split('`').skip(1).step_by(2).collect();
+    assert!(codes.contains("no_quorum"), "{error}");
+
+    // The headings of other sections begin with a capital letter.
+    let manual = include_str!("../../../docs/guide/troubleshooting.md");
+    let headings = manual.lines().filter_map(|line| line.strip_prefix("### "));
+    let code_headings = headings.filter(|heading| heading.starts_with(char::is_lowercase));
+    assert_eq!(code_headings.collect::<BTreeSet<_>>(), codes);
 }
 
 #[test]
