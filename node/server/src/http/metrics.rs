@@ -291,7 +291,8 @@ fn write_diagnosis(text: &mut PrometheusWriter, diagnosis: Option<&Diagnosis>) {
             .or_default() += 1;
     }
 
-    text.family("holm_problems", "gauge", "Current problems and warnings of the cluster.");
+    let help = "Current problems and warnings; `node` is empty for those of the whole cluster.";
+    text.family("holm_problems", "gauge", help);
     for ((code, node, severity), count) in counts {
         text.sample(&[("code", &code), ("node", &node), ("severity", &severity)], count);
     }
@@ -408,7 +409,7 @@ fn write_store(text: &mut PrometheusWriter, store: Option<&StoreUsage>) {
         text.sample(&[], store.bytes);
     }
 
-    text.family("holm_store_limit_bytes", "gauge", "The lowest store_bytes_max of any member.");
+    text.family("holm_store_limit_bytes", "gauge", "The lowest size limit of any member.");
     if let Some(limit) = store.and_then(|store| store.limit_bytes) {
         text.sample(&[], limit);
     }
@@ -423,7 +424,11 @@ fn write_counters(text: &mut PrometheusWriter, status: &Status, metrics: &Metric
     let counters = [
         ("holm_leader_changes_seen_total", "Leader changes seen.", metrics.leader_changes),
         ("holm_elections_total", "Elections this member started.", status.elections),
-        ("holm_proposals_total", "Commands proposed to this member.", status.proposals),
+        (
+            "holm_proposals_total",
+            "Proposals on this member; a batch or a shared entry counts once, when submitted.",
+            status.proposals,
+        ),
         (
             "holm_proposals_failed_total",
             "Proposals on this member that failed.",
@@ -443,7 +448,7 @@ fn write_counters(text: &mut PrometheusWriter, status: &Status, metrics: &Metric
         ),
         (
             "holm_snapshots_installed_total",
-            "Snapshots received from a leader and installed.",
+            "Snapshots received from a leader, because the member fell too far behind.",
             metrics.snapshots_installed,
         ),
     ];
@@ -451,13 +456,15 @@ fn write_counters(text: &mut PrometheusWriter, status: &Status, metrics: &Metric
         text.single(name, "counter", help, value);
     }
 
-    let help = "Credentials presented to this member and rejected, by kind.";
+    let help = "Credentials that this member rejected: a `session`, `ticket` or `claim`.";
     text.family("holm_presented_refused_total", "counter", help);
     for (kind, count) in &metrics.refused {
         text.sample(&[("what", kind)], count);
     }
 
-    let help = "Messages that the protocol dropped, by reason.";
+    let help = "Messages that Raft dropped, by reason. Some are normal: `outdated` during \
+                elections, `full` while a disk is full, and `misdirected` and `stranger` after \
+                membership changes.";
     text.family("holm_messages_dropped_total", "counter", help);
     for (reason, count) in &metrics.messages_dropped {
         text.sample(&[("reason", reason)], count);
@@ -486,7 +493,7 @@ fn write_histograms(
         ),
         (
             "holm_wal_fsync_duration_seconds",
-            "Latency of syncing log writes to disk.",
+            "Latency of syncing log writes to disk; each commit waits for one sync on a quorum.",
             &metrics.syncs,
         ),
         (
@@ -510,7 +517,8 @@ fn write_histograms(
         text.duration_histogram(&[], histogram);
     }
 
-    text.family("holm_turn_inputs", "histogram", "Inputs processed per driver iteration.");
+    let help = "Inputs processed per driver iteration; the count is that of the driver's wake-ups.";
+    text.family("holm_turn_inputs", "histogram", help);
     text.value_histogram(&[], &metrics.turn_inputs);
 }
 
@@ -532,7 +540,7 @@ fn write_peers(text: &mut PrometheusWriter, status: &Status, metrics: &Metrics) 
         text.sample(&[("peer", peer), ("how", route)], u8::from(member.route().is_connected()));
     }
 
-    let help = "Round-trip time to the peer, over its current route.";
+    let help = "Round-trip time to the peer over its current route, from up to two pings a second.";
     text.family("holm_peer_round_trip_time_seconds", "histogram", help);
     for (peer, member) in &peers {
         if let Some(round_trips) = metrics.round_trips.get(&member.node) {
@@ -540,7 +548,8 @@ fn write_peers(text: &mut PrometheusWriter, status: &Status, metrics: &Metrics) 
         }
     }
 
-    text.family("holm_peer_sent_bytes_total", "counter", "Bytes sent on the link to the peer.");
+    let help = "Bytes sent to the peer, directly or through relays.";
+    text.family("holm_peer_sent_bytes_total", "counter", help);
     for (peer, member) in &peers {
         text.sample(&[("peer", peer)], member.sent_bytes);
     }
