@@ -24,8 +24,8 @@ excuses! {
     LeaseWithoutPromises: "raft-core/src/protocol/reads.rs",
         "The voters' promises, which further limit the lease if members exchange promises.";
     ManyTerms: "docs/guide/guarantees.md",
-        "A reverted member notices a loss only in the first 64 terms that it leaves \
-         after its start";
+        "It keeps such a record only for the first 64 changes of term after its start. It can miss \
+         a loss in a term that ends later";
     LostLeadershipRecord: "docs/guide/guarantees.md",
         "A member may miss the second history if it lacks the record of a leadership in that \
          history's term or a later one.";
@@ -115,10 +115,10 @@ excuses! {
          without it";
     OutdatedReturn: "docs/reference/compatibility.md",
         "A voter that returns just as the feature's first entry is being applied may instead stop";
-    UnseenFounder: "docs/guide/upgrades.md", "That founder stops if its build is too old.";
+    UnseenFounder: "node/state/src/machine.rs", "That founder stops if its build is too old.";
     AwaitsBackup: "docs/guide/guarantees.md", "votes only once the first leader has sent it the backup";
     LateCall: "node/runtime/src/driver/lifecycle/listening.rs", "reports a cluster that calls too late";
-    UnnamedBackup: "docs/guide/upgrades.md",
+    UnnamedBackup: "node/state/src/machine.rs",
         "The first program that loads such data claims the storage.";
     ChangePending: "node/runtime/src/cluster/members.rs", "Another change is in progress";
     NoPreVote: "raft-core/src/vocabulary/config.rs",
