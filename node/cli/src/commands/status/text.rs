@@ -179,6 +179,14 @@ fn append_problems(text: &mut String, problems: &[Problem]) {
         append_wrapped(text, &format!("{label}: {description}"));
         append_wrapped(text, &format!("hint: {hint}"));
     }
+
+    // The codes have a line of their own, because scripts may match the lines above.
+    let codes: BTreeSet<_> = problems.iter().map(|problem| problem.code.to_string()).collect();
+    if !codes.is_empty() {
+        let codes = Vec::from_iter(codes).join(", ");
+        append_line(text, "");
+        append_wrapped(text, &format!("codes for the manual's Troubleshooting page: {codes}"));
+    }
 }
 
 /// Appends an empty line and a table with escaped cells.
