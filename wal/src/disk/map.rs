@@ -127,7 +127,8 @@ struct MappedSlice {
 
 impl Map {
     /// Maps the first `len` bytes of the file, which must be at least that long. If `mmap` fails,
-    /// as on FUSE with `direct_io`, the file stays unmapped, and is read by copying.
+    /// as on FUSE with `direct_io`, the file stays unmapped, and is read by copying. A snapshot
+    /// in use then takes its size in memory.
     pub(super) fn read_only(file: &fs::File, len: usize, registration: Registration) -> Self {
         let raw = syscall(|| MmapOptions::new().len(len).map_raw_read_only(file)).ok();
         Self { raw, ..Self::unmapped(len, registration) }

@@ -345,6 +345,9 @@ impl TicketKind {
 /// `env` with [`Start::Join`](crate::Start::Join) or `form_if_new`, and the leader replicates the
 /// log to the member.
 ///
+/// Unlike `NodeBuilder::join`, this function does not copy the cluster's access rules. If the new
+/// member serves HTTP, give it the cluster's tokens and client CAs yourself.
+///
 /// The ticket determines whether the new member is the witness, whose default island is that of the
 /// witness it replaces, or [`Topology::WITNESS_ISLAND`]. If the new member's entry is
 /// [marked as a witness](Member::witness), a ticket for a data member is refused.

@@ -45,6 +45,42 @@ const BUFFERED_BYTES_MAX: u64 = 32 << 20;
 /// `visit` can find the command that broke an invariant. If the state before that command is
 /// invalid too, the cause is older than the history, or is an expiry or an upgrade.
 ///
+/// This example finds such a command, and saves the state before it as a backup:
+///
+/// ```
+/// # mod holm {
+/// #     pub use holm_runtime::{Index, StateMachine};
+/// #     pub mod backup { pub use holm_runtime::replay; }
+/// # }
+/// use holm::{Index, StateMachine, backup::replay};
+/// use std::error::Error;
+/// use std::fmt::Debug;
+/// use std::ops::ControlFlow::{Break, Continue};
+///
+/// fn save_last_good<S>(data_dir: &str, is_valid: fn(&S) -> bool) -> Result<(), Box<dyn Error>>
+/// where
+///     S: StateMachine<Command: Debug> + Default,
+/// {
+///     let mut last_good = None;
+///     replay(data_dir, S::default(), None, |step| {
+///         if is_valid(step.state) {
+///             return Continue(());
+///         }
+///         println!("invalid after entry {}: {:?}", step.index, step.command);
+///         last_good = Some(Index(step.index.0 - 1));
+///         Break(())
+///     })?;
+///
+///     let last_good = last_good.ok_or("the invariant always holds")?;
+///     let before = replay(data_dir, S::default(), Some(last_good), |_| Continue(()))?;
+///     if !is_valid(before.state()) {
+///         return Err("the state was invalid before that command".into());
+///     }
+///     Ok(std::fs::write("good.backup", before.backup()?.file())?)
+/// }
+/// # fn main() {}
+/// ```
+///
 /// # Rehearsing a new build
 ///
 /// Before you deploy a build, let it replay a copy of a real data directory, and compare the output
