@@ -8,7 +8,8 @@ use crate::protocol::raft::Raft;
 use crate::vocabulary::NodeId;
 use alloc::collections::BTreeMap;
 
-/// The rate that is assumed for a link until its rate is known: 128 kbit/s.
+/// The rate that is assumed for a link until its rate is known: 128 kbit/s. The transmission time
+/// of entries assumes at least half of this rate, even if the measured rate is lower.
 pub(super) const ASSUMED_BYTES_PER_SECOND: u64 = 16_000;
 /// The sync time of a disk that stores nothing, or of a quorum that does not exist.
 pub(super) const NEVER: u64 = u64::MAX;

@@ -7,6 +7,16 @@ use alloc::collections::BTreeMap;
 use core::fmt;
 
 /// The state of a member at one moment, for monitoring and tests.
+///
+/// A node logs it at the level `debug` when its role changes, and the simulator's traces show it:
+///
+/// ```text
+/// 2 leader term=3 leader=2 log=(0@0, 5@3] durable=4 commit=4 handed=4 1:probe=0
+/// ```
+///
+/// Member 2's log holds the entries after `0@0` up to `5@3`, written as `index@term`. `handed` is
+/// the highest index passed to the state machine. `1:probe=0` is member 1's replication state and
+/// match index.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Status {
     /// The id of this member.

@@ -145,6 +145,7 @@ impl<S: StateMachine> Node<S> {
     /// Local reads and watches include all that was applied more than two seconds before a power
     /// cut. If the log has later entries, the result is `true` until a leader has confirmed or
     /// replaced them. It is also `true` while the member replays its log, for which reads wait.
+    /// Closing that window of two seconds would take a second sync in every write.
     #[must_use]
     pub fn may_be_behind_previous_run(&self) -> bool {
         self.handle.system.may_be_behind_previous_run()

@@ -25,6 +25,9 @@ impl Store {
     /// A key counts its value, twice its name, and 48 bytes. A counter counts its name and 80
     /// bytes. Each key that a courier has imported, and each request and reply that a courier
     /// keeps, counts its encoded size and 200 bytes.
+    ///
+    /// With millions of small keys, plan memory for names and values plus 100 bytes per key, or 150
+    /// bytes with a TTL.
     #[must_use]
     pub const fn bytes(&self) -> u64 {
         (self.keys.bytes() + self.counter_bytes).saturating_add(self.courier_bytes)
