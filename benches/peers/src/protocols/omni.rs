@@ -154,6 +154,7 @@ impl<const SNAPSHOTS: bool> Protocol for Omni<SNAPSHOTS> {
         true
     }
 
+    /// Uses `try_become_leader`, which bypasses the crate's election.
     fn expire_election_timer(&mut self, out: &mut Output<Self>) -> bool {
         self.node.try_become_leader();
         self.flush(out);

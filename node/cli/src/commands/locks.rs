@@ -72,6 +72,7 @@ pub(super) fn page_request(prefix: &str, after: Option<&HeldLock>) -> ClientRequ
 }
 
 /// Sends `request` to all endpoints, and fills in the clients and ages that they know.
+/// A member forgets them when it restarts. Behind a proxy, a client's address is the proxy's.
 async fn add_origins(client_args: &ClientArgs, request: &ClientRequest, locks: &mut [HeldLock]) {
     let Ok(client) = client_args.client() else { return };
     let timeout = client_args.timeout.min(ORIGIN_TIMEOUT);

@@ -14,6 +14,9 @@ use std::time::{Duration, SystemTime};
 ///
 /// A node accesses its machine only through these four traits. Replace them to run a node in a
 /// simulator, to inject faults in tests, or to use a custom network.
+///
+/// A simulated machine needs a `SimDisk` (feature `sim` of `holm-wal`), and the clock and entropy
+/// of the simulator's runtime. The repository's `sim/src/node_sim/world/machines.rs` shows how.
 #[derive(Clone)]
 pub struct Environment {
     /// The storage for the log and the snapshots.

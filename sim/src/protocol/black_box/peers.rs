@@ -1,4 +1,8 @@
 //! Tells each member when a connection to a peer, direct or relayed, opens or closes.
+//!
+//! A member learns of a new connection within a tick, and of a peer's crash or a lost path after
+//! about a round trip. A reset after TCP timeouts loses messages, but is not reported to the
+//! member.
 
 use super::Cluster;
 use crate::common::units::MILLISECOND;

@@ -109,6 +109,9 @@ impl<'a> Queue<'a> {
 
     /// Releases this contender's place, and those of the waiters that have `missed` their turn. A
     /// killed waiter would otherwise delay each holder until its place expires.
+    ///
+    /// That delay remains in a program that embeds Holm if the holders use other members than the
+    /// killed waiter, because only the member that granted a place can release it there.
     pub(super) async fn leave(&mut self, missed: &[HeldLock]) {
         let own_key = self.key();
         let own = self.token.take().map(|token| (&own_key, token));
