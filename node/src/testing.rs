@@ -17,6 +17,9 @@
 //! # }
 //! ```
 //!
+//! Creating an access token in code needs the feature `server`. Without it, run `holm token new`,
+//! and copy the token and its hash into the test.
+//!
 //! The repository's `docs/guide/testing.md` covers HTTP handlers, databases and virtual time.
 
 #[doc(inline)]

@@ -20,6 +20,10 @@ std::thread_local! {
 /// it. Replies and session tokens omit the field for as long, and so does any response to an older
 /// `Remote`. A command in which the field has another value than its default needs `VERSION`.
 ///
+/// Put a new field last in its command. If other fields follow it, the command's old encoding may
+/// also be a valid new encoding of another value. While the cluster's version is lower, such a
+/// command fails with `Error::NotUpgraded`, even if the field has its default.
+///
 /// `VERSION` must not exceed [`STATE_VERSION`](crate::StateMachine::STATE_VERSION). Otherwise Holm
 /// refuses each command and each snapshot in which the field is set.
 ///

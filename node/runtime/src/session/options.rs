@@ -18,6 +18,8 @@ pub struct SessionOptions {
     pub life: Duration,
     /// The interval at which the active key is replaced, from 1 s to 400 days. The cluster uses the
     /// value from the latest call of [`Node::sessions`](crate::Node::sessions). Default: 1 day.
+    ///
+    /// The cluster stores at most 32 keys, and then refuses a rotation until a key has expired.
     pub rotation: Duration,
     /// How long a replaced key still opens tokens, from 1 s to 400 days. Default: 7 days.
     pub grace: Duration,

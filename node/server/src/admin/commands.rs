@@ -24,6 +24,9 @@ impl Admin {
     /// limits. The role `write` can propose **any** command unless you set a
     /// [filter](CommandApi::with_filter), and the role `read` can send any query.
     /// Tokens with prefixes and couriers are refused.
+    ///
+    /// A member decodes each command before it proposes it, and refuses trailing bytes and more
+    /// than 128 levels of nesting.
     #[must_use]
     pub fn with_commands<S: StateMachine + Queryable>(&self) -> CommandApi<S> {
         CommandApi { admin: self.clone(), routes: commands::with_queries::<S>, filter: None }

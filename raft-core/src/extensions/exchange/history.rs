@@ -5,6 +5,9 @@
 //! random id and the entry that precedes its first one. The records of a log form a chain, which
 //! is kept when the entries are compacted. A missing record ends the chain, so a start infers what
 //! it can from the log: the preceding entry, but not the id.
+//!
+//! A record can be lost to a crash right after the election, a full disk or corruption. A member
+//! also discards the records that contradict its log.
 
 use crate::mutation::bug;
 use crate::vocabulary::{EntryId, Term};
