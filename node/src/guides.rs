@@ -1,8 +1,5 @@
 //! Compiles the Rust blocks of the guides as doctests, unless another module includes the page.
 
-#[doc = include_str!("../docs/guide/backups.md")]
-struct Backups;
-
 #[doc = include_str!("../docs/guide/data.md")]
 struct Data;
 

@@ -361,7 +361,8 @@ impl<S: StateMachine> Node<S> {
     /// For at most two election timeouts, the member keeps running, so that it can transfer
     /// leadership if it is the leader and reply to waiting proposals. Then the member closes its
     /// connections, and remaining callers receive [`Error::Stopped`]. Acknowledged commands are
-    /// already durable.
+    /// already durable. On slow links and disks, that time grows to four round trips, plus up to
+    /// twelve syncs.
     pub async fn shutdown(&self) -> Stop {
         self.handle.shutdown().await
     }

@@ -38,7 +38,7 @@ pub(super) struct StatusArgs {
     /// Print nothing, and fail unless every endpoint is ready to serve; needs no token
     #[arg(long, conflicts_with_all = ["cluster", "verbose", "output"])]
     ready: bool,
-    /// Fail unless the verdict is healthy
+    /// Fail unless the verdict is healthy; waits briefly for that, also with JSON output
     #[arg(long, conflicts_with = "ready")]
     healthy: bool,
     /// Also show the links, their history, timeouts, secret ids and key shares

@@ -27,14 +27,16 @@ excuses! {
         "It keeps such a record only for the first 64 changes of term after its start. It can miss \
          a loss in a term that ends later";
     LostLeadershipRecord: "docs/guide/guarantees.md",
-        "A member may miss the second history if it lacks the record of a leadership in that \
-         history's term or a later one.";
+        "A member may miss the second history if it lacks such a record for the term of that \
+         history's conflicting entry, or for a later term.";
 
     // Limits on the results of operations.
     ClockDrift: "docs/guide/guarantees.md", "no monotonic clock runs more than 10 % fast or slow";
-    CourierClock: "docs/guide/guarantees.md", "the older branch may be taken for the newer one";
+    CourierClock: "docs/guide/guarantees.md",
+        "the recipient may take the sender's older history for the newer one";
     CourierEffectLost: "docs/guide/couriers.md",
-        "A reset does not bring back the requests, or their effects, that the recovery lost.";
+        "A recovery may lose requests that the cluster had queued, and the effects of those that \
+         it had applied. A reset brings back neither.";
     CourierGap: "docs/internals/bundle-format.md",
         "If A > C, the bundle is rejected, and the sender must `export --whole`.";
     CourierResponseLost: "docs/guide/couriers.md",
@@ -64,7 +66,7 @@ excuses! {
     Timeout: "node/runtime/src/handle.rs",
         "Operations that depend on other members fail after [`Config::request_timeout`]";
     TombstonesEvicted: "docs/guide/data.md",
-        "after more removals than the store keeps tombstones for";
+        "once the store has discarded their tombstones";
     UncommittedRecovered: "docs/guide/backups.md", "keeps every entry in its log, committed or not";
     Unconfirmed: "node/runtime/src/cluster/error.rs",
         "A member has not confirmed that it supports the command";
@@ -105,14 +107,15 @@ excuses! {
     LoadNeedsSpace: "docs/guide/databases.md",
         "member whose disk is full when it loads the copy stops";
     NoRecentDatabase: "docs/guide/guarantees.md",
-        "provided that it reaches a member whose database is recent enough for its log to continue";
+        "if it reaches a peer whose database covers all entries that the member's log has \
+         discarded";
     NoHealthyVoter: "docs/guide/guarantees.md", "if an up-to-date voter has no such problem";
     UnknownAddresses: "docs/guide/members.md",
         "The returning member can't be dialled, and none of the addresses that it knows is \
          still in use";
     UnknownWitness: "docs/guide/members.md",
-        "The witness is new or has a new key, and the returning member reaches no data member \
-         without it";
+        "The returning member can reach data members only through a witness that is new or has \
+         a new key";
     OutdatedReturn: "docs/reference/compatibility.md",
         "A voter that returns just as the feature's first entry is being applied may instead stop";
     UnseenFounder: "node/state/src/machine.rs", "That founder stops if its build is too old.";
