@@ -248,7 +248,7 @@ fn accumulate_offer(
     let Some(first) = offer.entries.first().map(|entry| entry.id.index) else { return false };
     let bytes: u64 = offer.entries.iter().map(Entry::weight).sum();
 
-    // An offer either starts the range anew, or must continue the peer's earlier offers. `before`
+    // An offer either restarts the range, or must continue the peer's earlier offers. `before`
     // is the entry that precedes the offered ones.
     if first == *missing.start() {
         let RepairOffer { committed, before, entries } = offer;
