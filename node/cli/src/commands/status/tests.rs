@@ -59,6 +59,8 @@ MEMBER  ISLAND  ROLE         TERM  COMMIT  APPLIED  LAG  ADDRESS
 problem: member 3 is unreachable: Connection refused
 hint: start it, or check its log output, its address and the network
 
+codes for the manual's Troubleshooting page: unreachable
+
 FROM  TO  REACHED        ROUND TRIP  SENT    RECEIVED  LOST
 1     2   direct         0.41 ms     1.2 MB  0 B       0
 1     3   not connected  -           0 B     0 B       5
@@ -220,5 +222,8 @@ fn other_program_degrades_but_held_upgrade_warns() {
     let mut survey = Case::healthy();
     survey.0.cluster.versions = parse(versions);
     survey.assert("healthy", &[]);
-    assert!(summary(&survey).ends_with("4\nmember 3: unknown build\n\nwarning: a\nhint: b\n"));
+
+    let end = "4\nmember 3: unknown build\n\nwarning: a\nhint: b\n\n\
+               codes for the manual's Troubleshooting page: upgrade_held_back\n";
+    assert!(summary(&survey).ends_with(end));
 }
