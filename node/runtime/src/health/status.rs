@@ -44,7 +44,8 @@ pub struct Status {
     /// The ids of the cluster secrets that the member accepts. It uses the first one for outgoing
     /// connections. Empty if links are insecure.
     pub secrets: Vec<String>,
-    /// The last index in the member's newest snapshot, or 0 if it has none.
+    /// The last index in the member's newest snapshot, or 0 if it has none. It exceeds `commit`
+    /// while the member has received a snapshot, but has not installed it.
     pub snapshot: u64,
     /// The log's size, in bytes.
     pub log_bytes: u64,

@@ -56,9 +56,8 @@ pub(crate) struct SnapshotManager {
     files: Snapshots,
     /// The newest durable snapshot.
     newest: Option<Snapshot>,
-    /// The last indexes of the snapshots that were received, whether or not installed. Each receipt
-    /// removes those that `newest` has reached.
-    received_indexes: Vec<u64>,
+    /// The last index of the newest snapshot that was received, whether or not it was installed.
+    received_index: u64,
     /// The last index of the newest corrupt snapshot.
     corrupt_index: Option<Index>,
     /// Whether a job is verifying a snapshot that was sent. At most one such job runs at a time.
@@ -171,7 +170,7 @@ impl SnapshotManager {
         Self {
             files,
             newest,
-            received_indexes: Vec::new(),
+            received_index: 0,
             corrupt_index,
             is_verifying: false,
             save_state: SaveState::Idle,
@@ -220,11 +219,10 @@ impl SnapshotManager {
         self.newest.as_ref().map_or(0, |snapshot| snapshot.meta.last.index.0)
     }
 
-    /// Like [`index`](Self::index), but includes a received snapshot that the log has overtaken,
-    /// once `applied` has reached it. It is never installed, but a restart loads it.
-    pub(crate) fn index_on_disk(&self, applied: u64) -> u64 {
-        let reached = self.received_indexes.iter().copied().filter(|index| *index <= applied);
-        reached.fold(self.index(), u64::max)
+    /// Like [`index`](Self::index), but includes a received snapshot that is not installed, because
+    /// the log has overtaken it or the member has lost its leader. A restart would load it.
+    pub(crate) fn index_on_disk(&self) -> u64 {
+        self.index().max(self.received_index)
     }
 
     /// Returns the chunk at `offset` of the `requested` snapshot for the follower `to`. If that
@@ -699,9 +697,7 @@ impl SnapshotManager {
                 return Ok(());
             }
             if stored == Some(snapshot.length) {
-                let installed = self.index();
-                self.received_indexes.retain(|index| *index > installed);
-                self.received_indexes.push(snapshot.last.index.0);
+                self.received_index = self.received_index.max(snapshot.last.index.0);
             }
             cx.raft.step(Input::Stored { snapshot, stored });
         }

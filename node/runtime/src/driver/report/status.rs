@@ -183,7 +183,7 @@ impl Reporter {
             links: link_statuses(cx),
             refused: refused_connections(cx, &log.rollbacks, peers.witness.refused_total()),
             secrets: secret_ids(cx),
-            snapshot: machine.snapshots.index_on_disk(machine.applier.applied().0),
+            snapshot: machine.snapshots.index_on_disk(),
             log_bytes: log.writer.wal().bytes(),
             disk: log.writer.disk_status(),
             proposals: requests.proposals.total(),
