@@ -509,6 +509,10 @@ impl Survivor {
             storage => Self::from_intact(config, storage?)?,
         };
 
+        if survivor.configuration.is_empty() {
+            return Ok(None);
+        }
+
         let files = MemberFiles::load(&*env.disk, survivor.me)?;
         if !survivor.state.has_base() && files.has_other_initial_state() {
             let problem = "a peer began with another initial state than this member, which has no \
@@ -525,7 +529,7 @@ impl Survivor {
         {
             survivor.state.set_missing_base(initial.snapshot);
         }
-        Ok(Some(survivor).filter(|survivor| !survivor.configuration.is_empty()))
+        Ok(Some(survivor))
     }
 
     /// Collects the configuration, term and final state from storage that opened without
