@@ -113,9 +113,12 @@ impl SharedWal {
     /// continues in the background, so call this method at intervals until it returns `true`.
     ///
     /// # Errors
-    /// As for [`Wal::sync`].
+    /// As for [`Wal::sync`]. After [`Error::Full`], call it again, because it may have freed space.
     pub fn release_space(&self) -> Result<bool, Error> {
-        self.write_durably(|wal| Ok(wal.release_space()))
+        // The release comes first, because on a full disk the sync may need that space.
+        let is_done = self.lock().wal.release_space();
+        self.commits.commit(|| self.sync())?;
+        Ok(is_done)
     }
 
     /// The indexes of the durable entries. The range is empty if there are none.

@@ -163,13 +163,22 @@ fn batches_and_compaction_are_durable_and_oversized_record_fails_alone() {
 fn space_is_released_after_burst() {
     const MIB: u64 = 1 << 20;
 
-    let disk = new_disk(1).attach();
+    let device = new_disk(1);
+    let disk = device.attach();
     let wal = Wal::create(disk.clone(), Options::default(), Identity::default()).unwrap();
     let log = SharedWal::new(wal).unwrap();
     let indexes = log.append_all(vec![Bytes::from(vec![7; 400_000]); 20]).unwrap();
     log.compact_to(*indexes.end()).unwrap();
-    assert!(disk.used_bytes().unwrap() > 4 * MIB);
 
+    // Spare files go even while syncs find the disk full.
+    device.set_faults(Faults { full_syncs: 1_000_000, ..Faults::default() });
+    log.append("unsynced").unwrap_err();
+    let before = disk.used_bytes().unwrap();
+    assert!(matches!(log.release_space(), Err(Error::Full { .. })));
+    assert!(disk.used_bytes().unwrap() < before);
+
+    device.set_faults(Faults::default());
+    log.compact_to(log.append("last").unwrap()).unwrap();
     assert!((0..10).any(|_| log.release_space().unwrap()));
     assert_eq!(disk.used_bytes().unwrap() / MIB, 1);
 }
