@@ -9,6 +9,7 @@ use holm_sim_core::compat::reports::reported_keyword;
 use holm_sim_core::core_sim;
 
 /// The help for the schedules of one simulator. This type is not part of the stable API.
+#[non_exhaustive]
 pub struct ScheduleHelp {
     /// Each setting with its default, its values and its meaning.
     pub settings: String,
