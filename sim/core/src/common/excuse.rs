@@ -119,6 +119,7 @@ excuses! {
     OutdatedReturn: "docs/reference/compatibility.md",
         "A voter that returns just as the feature's first entry is being applied may instead stop";
     UnseenFounder: "node/state/src/machine.rs", "That founder stops if its build is too old.";
+    EditTooEarly: "docs/reference/compatibility.md", "| 0.1.5 | all members, before the edit |";
     AwaitsBackup: "docs/guide/guarantees.md", "votes only once the first leader has sent it the backup";
     LateCall: "node/runtime/src/driver/lifecycle/listening.rs", "reports a cluster that calls too late";
     UnnamedBackup: "node/state/src/machine.rs",

@@ -86,6 +86,13 @@ pub(crate) fn was_older_than(member: u64, release: Release) -> bool {
     })
 }
 
+/// Returns whether any member's latest build has a release before this one.
+pub(crate) fn is_any_older_than(release: Release) -> bool {
+    Declared::with(|Declared(builds)| {
+        builds.values().filter_map(|builds| builds.last()).any(|build| build.release < release)
+    })
+}
+
 /// Returns a member's latest build, if it has ever started.
 pub(crate) fn latest(member: u64) -> Option<Build> {
     Declared::with(|Declared(builds)| builds.get(&member)?.last().copied())
