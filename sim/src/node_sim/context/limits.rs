@@ -22,11 +22,11 @@ const MESSAGE_QUEUES: [Limit; 4] =
 
 /// The limits on a number of items. One in bytes may be exceeded by the last item, a replication
 /// window by a probe, and that on outgoing calls by membership requests. `forwarded_requests_max`
-/// applies to proposals and to reads separately.
-const COUNTS: [Limit; 7] = [
+/// applies to proposals and to reads separately. `incoming_calls_max` is the capacity of each
+/// service's channel, and does not count the calls that are being served.
+const COUNTS: [Limit; 6] = [
     Limit::Claims,
     Limit::IdempotencyKeys,
-    Limit::IncomingCalls,
     Limit::PageKeys,
     Limit::Sessions,
     Limit::Tickets,
