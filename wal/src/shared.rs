@@ -104,7 +104,8 @@ impl SharedWal {
     /// files are recycled in the background, so on a full disk an append may need a retry.
     ///
     /// # Errors
-    /// As for [`Wal::compact_to`] and [`Wal::sync`].
+    /// As for [`Wal::compact_to`] and [`Wal::sync`]. After [`Error::Full`], the compaction may
+    /// still become durable with a later sync.
     pub fn compact_to(&self, index: Index) -> Result<(), Error> {
         self.write_durably(|wal| wal.compact_to(index).map(drop))
     }
@@ -115,10 +116,7 @@ impl SharedWal {
     /// # Errors
     /// As for [`Wal::sync`]. After [`Error::Full`], call it again, because it may have freed space.
     pub fn release_space(&self) -> Result<bool, Error> {
-        // The release comes first, because on a full disk the sync may need that space.
-        let is_done = self.lock().wal.release_space();
-        self.commits.commit(|| self.sync())?;
-        Ok(is_done)
+        self.write_durably(|wal| Ok(wal.release_space()))
     }
 
     /// The indexes of the durable entries. The range is empty if there are none.
@@ -157,6 +155,12 @@ impl SharedWal {
     }
 
     fn append_entries(&self, entries: &mut [Entry]) -> Result<RangeInclusive<Index>, Error> {
+        // After a sync has found the disk full, the log refuses entries until another succeeds.
+        let is_disk_full = self.lock().wal.is_disk_full();
+        if is_disk_full {
+            self.commits.commit(|| self.sync())?;
+        }
+
         self.write_durably(|wal| {
             let last = wal.last();
             let mut id = EntryId::new(last.term.max(Term(1)), last.index);
@@ -174,18 +178,7 @@ impl SharedWal {
         &self,
         write: impl FnOnce(&mut Wal) -> Result<T, Error>,
     ) -> Result<T, Error> {
-        let mut state = self.lock();
-
-        // After a sync has found the disk full, the log refuses entries until another succeeds.
-        if state.wal.is_disk_full() {
-            drop(state);
-            self.commits.commit(|| self.sync())?;
-            state = self.lock();
-        }
-
-        let value = write(&mut state.wal)?;
-        drop(state);
-
+        let value = write(&mut self.lock().wal)?;
         self.commits.commit(|| self.sync())?;
         Ok(value)
     }

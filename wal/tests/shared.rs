@@ -124,6 +124,23 @@ fn appends_resume_after_sync_on_full_disk() {
 }
 
 #[test]
+fn compaction_on_full_disk_is_durable_after_next_sync() {
+    let disk = new_disk(1);
+    let log = create(disk.attach());
+    log.append_all(["a", "b"]).unwrap();
+
+    disk.set_faults(Faults { full_syncs: 1_000_000, ..Faults::default() });
+    assert!(matches!(log.append("c"), Err(Error::Full { .. })));
+    assert!(matches!(log.compact_to(Index(2)), Err(Error::Full { .. })));
+
+    disk.set_faults(Faults::default());
+    log.append("d").unwrap();
+    disk.power_cut();
+    let log = SharedWal::new(Wal::open(disk.attach(), OPTIONS).unwrap().0).unwrap();
+    assert_eq!(log.indexes(), Index(3)..=Index(4));
+}
+
+#[test]
 fn panic_in_disk_acknowledges_nothing_afterwards() {
     for panicking in ["write", "sync"] {
         let disk = new_disk(1);
