@@ -28,14 +28,15 @@ impl InitialState {
         Some(Self { contents, snapshot: Bytes::copy_from_slice(snapshot) })
     }
 
-    /// Saves the state, unless the disk is full. Peers can supply what a missing file lacks.
-    pub(crate) fn save(&self, disk: &dyn Disk, me: MemberId) -> io::Result<()> {
+    /// Saves the state, or returns `false` if the disk is full. Peers can supply what a missing
+    /// file lacks.
+    pub(crate) fn save(&self, disk: &dyn Disk, me: MemberId) -> io::Result<bool> {
         let Contents { hash, version, .. } = self.contents;
         let body =
             [&[VERSION][..], &hash.to_le_bytes(), &version.to_le_bytes(), &self.snapshot].concat();
         match record_file::save(disk, FILE, me, &body) {
-            Err(error) if is_disk_full(&error) => Ok(()),
-            result => result,
+            Err(error) if is_disk_full(&error) => Ok(false),
+            result => result.map(|()| true),
         }
     }
 

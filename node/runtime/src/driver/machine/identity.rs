@@ -172,7 +172,7 @@ impl IdentityCheck {
 
         let known = initial.filter(|initial| *initial != Contents::UNHASHABLE);
         let expected = known.map(|initial| initial.hash);
-        let contents = copy.reconcile(replica, given, expected)?;
+        let (contents, lacks_copy) = copy.reconcile(replica, given, expected)?;
         if expected.is_some_and(|expected| expected != contents.hash) {
             log_difference();
             self.own.initial = known;
@@ -184,7 +184,7 @@ impl IdentityCheck {
         if self.own.is_established || snapshot.is_some() || has_only_matching_entries {
             return Ok(None);
         }
-        self.unchecked_memory = Some(UncheckedState::new(contents.hash));
+        self.unchecked_memory = Some(UncheckedState::new(contents.hash, lacks_copy));
         Ok(Some(Hold::Unchecked))
     }
 

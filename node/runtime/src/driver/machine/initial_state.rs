@@ -33,20 +33,19 @@ impl StoredCopy<'_> {
     }
 
     /// Gives `replica` the stored state in place of the `given` one, or else stores that, unless it
-    /// differs from the `expected` one. Returns the state that the replica then has.
+    /// differs from the `expected` one. Returns the state that the replica then has, and whether a
+    /// full disk has prevented its copy.
     pub(super) fn reconcile(
         &self,
         replica: &mut dyn AnyReplica,
         given: Contents,
         expected: Option<u64>,
-    ) -> Result<Contents, ReplicaError> {
+    ) -> Result<(Contents, bool), ReplicaError> {
         let Some(stored) = &self.state else {
-            if expected.is_none_or(|expected| expected == given.hash) {
-                self.save(replica, given)?;
-            }
-            return Ok(given);
+            let is_expected = expected.is_none_or(|expected| expected == given.hash);
+            return Ok((given, is_expected && !self.save(replica, given)?));
         };
-        bug!(EditedInitialStateUsed => return Ok(stored.contents));
+        bug!(EditedInitialStateUsed => return Ok((stored.contents, false)));
 
         // Without a snapshot, a program could always change its state's type, and still can.
         if stored.contents.hash != given.hash
@@ -58,11 +57,12 @@ impl StoredCopy<'_> {
             );
             self.save(replica, Contents { hash: stored.contents.hash, ..given })?;
         }
-        Ok(stored.contents)
+        Ok((stored.contents, false))
     }
 
-    fn save(&self, replica: &dyn AnyReplica, contents: Contents) -> Result<(), ReplicaError> {
-        let Some(snapshot) = replica.copy_initial()? else { return Ok(()) };
+    /// Returns `false` if the disk is full.
+    fn save(&self, replica: &dyn AnyReplica, contents: Contents) -> Result<bool, ReplicaError> {
+        let Some(snapshot) = replica.copy_initial()? else { return Ok(true) };
         InitialState { contents, snapshot }.save(self.disk, self.me).map_err(write_error)
     }
 }
@@ -74,21 +74,23 @@ fn write_error(error: io::Error) -> ReplicaError {
 /// An initial state that has yet to be compared with the cluster's.
 pub(super) struct UncheckedState {
     hash: u64,
+    /// Whether the storage lacks a copy, so that a restart might bring another state unnoticed.
+    lacks_copy: bool,
     /// The cluster's initial state as recorded, once a peer has differed. It is `UNHASHABLE` while
-    /// only peers differ that have not applied the log.
+    /// the copy is missing, or only peers differ that have not applied the log.
     recorded: Option<Contents>,
 }
 
 impl UncheckedState {
-    pub(super) const fn new(hash: u64) -> Self {
-        Self { hash, recorded: None }
+    pub(super) const fn new(hash: u64, lacks_copy: bool) -> Self {
+        Self { hash, lacks_copy, recorded: None }
     }
 
     /// Whether the member may take entries from `peer`. A restart trusts a log with entries, so
-    /// that it needs no peer, unless the storage has recorded a difference.
+    /// that it needs no peer, unless the storage has recorded a possible difference.
     pub(super) fn admits(&self, cx: &Context, peer: NodeId) -> bool {
         let differs = cx.capabilities.identity(peer).is_some_and(|peer| self.differs_from(peer));
-        !differs || self.is_difference_saved(cx)
+        !(differs || self.lacks_copy) || self.is_difference_saved(cx)
     }
 
     /// Compares the state with the cluster's once a leader is known, and lets the applier use it or
@@ -107,7 +109,8 @@ impl UncheckedState {
         let record = match established.filter(|peer| self.differs_from(peer)) {
             Some(peer) => peer.initial,
             None if self.recorded.is_some() => self.recorded,
-            None => peers().any(|peer| self.differs_from(peer)).then_some(Contents::UNHASHABLE),
+            None => (self.lacks_copy || peers().any(|peer| self.differs_from(peer)))
+                .then_some(Contents::UNHASHABLE),
         };
         if record != self.recorded {
             self.recorded = record;
