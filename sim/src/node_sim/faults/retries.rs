@@ -25,7 +25,11 @@ impl Nemesis {
             }
 
             count_event("retries during an outage");
-            if let Some(member) = restarted {
+
+            // An isolated member is not out of service if it is the only voter.
+            let must_serve =
+                |member: &Member| self.survey().is_ok_and(|nodes| nodes.contains(&member.node));
+            if let Some(member) = restarted.filter(|member| !must_serve(member)) {
                 self.crash_and_restart(member, ProcessFault::Kill).await;
             } else if let Some(action) = &action {
                 self.run_operator_action(action).await;
