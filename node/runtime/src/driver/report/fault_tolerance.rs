@@ -1,6 +1,8 @@
 //! Observes the members' condition, from which a handle computes the cluster's fault tolerance on
 //! request. Also logs the warnings of each new configuration.
 
+use crate::cluster::member_info::MemberInfo;
+use crate::cluster::members::StorageKind;
 use crate::driver::context::Context;
 use crate::driver::context::voter_health::{can_store, is_present};
 use crate::health::fault_tolerance::{Health, Layout, Situation};
@@ -28,7 +30,8 @@ impl SituationMonitor {
         }
 
         // Assume that any membership change is complete (`settled`) and all are up (`planned`).
-        let warnings = Layout::clone(&self.layout).settled().planned().warnings();
+        let mut warnings = Layout::clone(&self.layout).settled().planned().warnings();
+        warnings.extend(storage_warning(cx));
         for warning in warnings.iter().filter(|warning| !self.logged.contains(warning)) {
             tracing::warn!(node = cx.config.node, "{warning}");
         }
@@ -61,6 +64,21 @@ impl SituationMonitor {
             Situation { layout: Arc::clone(&self.layout), health, neighbors: Vec::new() }
         })
     }
+}
+
+/// Only the member itself can tell that it was added as one with a disk, but has none.
+fn storage_warning(cx: &Context) -> Option<String> {
+    let info = MemberInfo::decode(&cx.raft.configuration().member(cx.me.node)?.info).ok()?;
+    let is_misstated =
+        (info.storage, cx.storage_kind()) == (StorageKind::Disk, StorageKind::Memory);
+
+    is_misstated.then(|| {
+        format!(
+            "this member stores its log in memory, but the cluster counts it as a copy on disk; \
+             restart it, and run `holm members replace {} --memory --incarnation NEW`",
+            cx.config.node
+        )
+    })
 }
 
 /// Returns an upper bound for the commit index at the time of `overview`, the leader's list of all

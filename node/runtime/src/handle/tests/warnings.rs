@@ -1,6 +1,7 @@
 //! Tests that a warning is logged once for each occurrence of its cause, in virtual time.
 
-use crate::testing::{Cluster, Counter};
+use crate::cluster::members::{Change, Promotion, StorageKind};
+use crate::testing::{Cluster, Counter, Medium};
 use holm_state::usage::LimitCause;
 use holm_store::store::{Command, Store};
 use std::time::Duration;
@@ -61,6 +62,22 @@ async fn active_witness_warns_once_until_voter_returns() {
     cluster.heal();
     sleep(2 * PERIOD).await;
     assert_eq!(lines(), [1, 1]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn memory_member_warns_if_added_as_one_with_disk() {
+    let count = capture();
+    let mut cluster = Cluster::<Counter>::start(3).await;
+
+    for (id, storage, warnings) in [(4, StorageKind::Memory, 0), (5, StorageKind::Disk, 1)] {
+        let mut new = cluster.open_new(id, Medium::Memory).await;
+        new.storage = storage;
+        let add = Change::Add { new, votes: Promotion::OnceCaughtUp };
+        cluster[1].change_members(add, None).await.unwrap();
+        sleep(PERIOD).await;
+
+        assert_eq!(count("counts it as a copy on disk"), warnings, "added as {storage:?}");
+    }
 }
 
 #[tokio::test(start_paused = true)]
