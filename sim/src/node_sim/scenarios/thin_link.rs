@@ -9,7 +9,6 @@ use crate::node_sim::context::findings::{count_event, ensure};
 use crate::node_sim::context::{configurations, wait_until};
 use crate::node_sim::faults::Nemesis;
 use crate::node_sim::schedule::Quality;
-use crate::node_sim::world::database::load_crash_count;
 use madsim::task::{JoinHandle, spawn_local};
 use std::cell::Cell;
 use std::rc::Rc;
@@ -57,7 +56,7 @@ impl Nemesis {
         for (from, to) in &uplinks {
             self.net.heal(*from, *to);
         }
-        ensure(self.catches_up().await, NAME, || {
+        ensure(wait_until(timeout, POLL_INTERVAL, || self.is_redundant()).await, NAME, || {
             format!("the cluster is not redundant {timeout:?} after a stall")
         });
 
@@ -71,21 +70,6 @@ impl Nemesis {
         // Another scenario may follow.
         for link in &self.plan.qualities {
             self.net.set_quality(link.from, link.to, link.quality);
-        }
-    }
-
-    /// Waits for redundancy. A site whose database crashes falls behind again, so the timeout
-    /// counts from the last such crash.
-    async fn catches_up(&self) -> bool {
-        loop {
-            let crashes = load_crash_count();
-            let has_news = || self.is_redundant() || load_crash_count() > crashes;
-            if !wait_until(self.recovery_timeout(), POLL_INTERVAL, has_news).await {
-                return false;
-            }
-            if self.is_redundant() {
-                return true;
-            }
         }
     }
 

@@ -14,7 +14,7 @@
 use super::register::{Command, Register, UNEXPLAINED};
 use crate::common::random::Random;
 use crate::node_sim::context::conditions::{has_adversarial_databases, uses_databases};
-use crate::node_sim::context::findings::{count_event, ensure, event_count};
+use crate::node_sim::context::findings::{count_event, ensure};
 use crate::node_sim::context::state_faults;
 use crate::node_sim::schedule::{StateFault, streams};
 use holm_runtime::{DurableStateMachine, Position, StateHasher, StateMachine, StateResult};
@@ -28,8 +28,6 @@ use std::time::Duration;
 pub(crate) const CRASH: &str = "a simulated crash";
 const EXISTING_DATA: &str = "existing data is neither used nor lost";
 const CALL_ORDER: &str = "a database is called as documented";
-const CRASHES_IN_LOAD: &str = "crashes while loading a database";
-const CRASHES_AFTER_LOAD: &str = "crashes before a loaded database was synced";
 
 /// A connection writes one in this many commits to its files: all, some, or none before a sync.
 const WRITE_BACK_PERIODS: [u64; 4] = [1, USUAL_WRITE_BACK_PERIOD, 10, u64::MAX];
@@ -213,11 +211,6 @@ impl Files {
     }
 }
 
-/// Returns the number of crashes in or just after a load, which outlast the schedule's faults.
-pub(crate) fn load_crash_count() -> u64 {
-    event_count(CRASHES_IN_LOAD) + event_count(CRASHES_AFTER_LOAD)
-}
-
 pub(crate) fn has_file(disk: &SimDisk, prefix: &str) -> bool {
     disk.attach().list().unwrap_or_default().iter().any(|name| name.starts_with(prefix))
 }
@@ -354,7 +347,7 @@ impl DurableStateMachine for Register {
         // No simulated time passes between a load and its sync, so no other crash falls there.
         let files = self.database().files.clone();
         if self.database().before_load.is_some() && files.one_in(6) {
-            count_event(CRASHES_AFTER_LOAD);
+            count_event("crashes before a loaded database was synced");
             self.write_back();
             return self.fail();
         }
@@ -432,7 +425,7 @@ impl DurableStateMachine for Register {
         // A load is not atomic, so a crash may leave receipts that don't match the state.
         // An adversarial database also crashes in the next sync, so it does so less often here.
         if files.one_in(6) && !files.adversarial_one_in(2) {
-            count_event(CRASHES_IN_LOAD);
+            count_event("crashes while loading a database");
             let old = Arc::unwrap_or_clone(files.contents());
             let mixture = if files.one_in(2) {
                 Tables { register: old.register, receipts }
