@@ -46,8 +46,9 @@ pub(super) struct CatchUp {
     snapshot_stored: Option<u64>,
     /// The match index at the last tick, exact or not.
     matched: Index,
-    /// The size of the last snapshot that the voter was sent.
-    snapshot_bytes: u64,
+    /// The size of the last snapshot that the voter was sent. A response to a first chunk reveals
+    /// it, so it is 0 for a snapshot of one chunk.
+    snapshot_bytes: Option<u64>,
     /// The ticks since the last progress, without and with data in transit.
     idle_ticks: u32,
     transit_ticks: u32,
@@ -87,7 +88,7 @@ impl CatchUp {
         }
     }
 
-    pub(super) const fn snapshot_bytes(&self) -> u64 {
+    pub(super) const fn snapshot_bytes(&self) -> Option<u64> {
         self.snapshot_bytes
     }
 
@@ -207,9 +208,9 @@ impl CatchUp {
     fn advance(&mut self, core: &Core, progress: &Progress) -> Option<u64> {
         let before = self.clone();
 
-        let transfer = progress.snapshot_sender().and_then(|sender| sender.stored_and_length());
-        let (stored, length) = transfer.unzip();
-        self.snapshot_bytes = length.unwrap_or(self.snapshot_bytes);
+        let sender = progress.snapshot_sender();
+        let (stored, length) = sender.and_then(|sender| sender.stored_and_length()).unzip();
+        self.snapshot_bytes = length.or(self.snapshot_bytes).or(sender.map(|_| 0));
         self.snapshot_stored = stored;
         self.exact_matched = progress.pipelined_appends().map(|_| progress.matched);
         self.matched = progress.matched;

@@ -178,6 +178,36 @@ fn stalled_site_catches_up_while_writes_continue() {
     }
 }
 
+/// Takes a snapshot of `bytes` on the leader, and returns its index.
+fn take_snapshot(cluster: &mut Cluster, bytes: usize) -> Index {
+    let leader = cluster.members.get_mut(&1).unwrap();
+    let last = leader.entry(leader.raft.status_summary().committed).unwrap().clone();
+    let compaction = leader.save_snapshot(&last, vec![0; bytes].into());
+    leader.raft.step(compaction);
+    last.id.index
+}
+
+#[test]
+fn site_continues_from_log_after_snapshot_of_any_size() {
+    let log_start = |cluster: &Cluster, node| cluster.members[&node].durable.start.id.index;
+    for bytes in [10, 3_000_000] {
+        let mut cluster = cluster(3, 200);
+        cluster.bytes_per_second = 250_000;
+        cluster.stopped.insert(2);
+        (0..3).for_each(|_| _ = run_under_load(&mut cluster, 4));
+        let first = take_snapshot(&mut cluster, bytes);
+        (0..3).for_each(|_| _ = run_under_load(&mut cluster, 4));
+
+        cluster.stopped.clear();
+        cluster.run_until(|cluster| log_start(cluster, 2) == first);
+        cluster.run(300);
+        take_snapshot(&mut cluster, bytes);
+        cluster.run(100);
+
+        assert_eq!(log_start(&cluster, 1), first, "after a snapshot of {bytes} bytes");
+    }
+}
+
 #[test]
 fn lost_site_limits_commits_only_at_first() {
     for (count, site) in [(3, &[2][..]), (5, &[3, 4])] {

@@ -96,13 +96,14 @@ impl Core {
         let Some(catch_up) = self.write_pacing.lagging.get(&progress.member.node) else {
             return false;
         };
+        let Some(snapshot_bytes) = catch_up.snapshot_bytes() else { return false };
         let needs_entries = (self.log.start().index..index).contains(&progress.matched);
-        if catch_up.is_lost(self) || catch_up.snapshot_bytes() == 0 || !needs_entries {
+        if catch_up.is_lost(self) || !needs_entries {
             return false;
         }
 
         let unsent_bytes = self.weights.between(progress.next.prev().min(index), index);
-        unsent_bytes < catch_up.snapshot_bytes().max(RETAINED_BYTES_MIN)
+        unsent_bytes < snapshot_bytes.max(RETAINED_BYTES_MIN)
     }
 }
 
