@@ -3,6 +3,7 @@
 //! Unlike other faults, a retry does not extend the time in which the cluster must make progress.
 
 use super::{Nemesis, Planned};
+use crate::node_sim::context::configurations;
 use crate::node_sim::context::findings::{count_event, has_violation};
 use crate::node_sim::schedule::{Action, Class, Step};
 use crate::node_sim::world::host::ProcessFault;
@@ -26,10 +27,10 @@ impl Nemesis {
 
             count_event("retries during an outage");
 
-            // An isolated member is not out of service if it is the only voter.
-            let must_serve =
-                |member: &Member| self.survey().is_ok_and(|nodes| nodes.contains(&member.node));
-            if let Some(member) = restarted.filter(|member| !must_serve(member)) {
+            // The only voter serves even in isolation, so a restart would prevent progress.
+            let is_only_voter =
+                |member: &Member| configurations::latest_committed().voters() == [member.node];
+            if let Some(member) = restarted.filter(|member| !is_only_voter(member)) {
                 self.crash_and_restart(member, ProcessFault::Kill).await;
             } else if let Some(action) = &action {
                 self.run_operator_action(action).await;
