@@ -285,8 +285,9 @@ fn python_example_with_mistake_fails() {
 #[test]
 #[ignore = "needs Python; run `cargo xtask ignored`"]
 fn python_example_with_own_entropy_is_an_error_on_a_passing_seed() {
-    run("check --seeds 0..1", &edit_example(r#"Random(setup["seed"])"#, "Random()"))
-        .assert(1, &["not deterministic"]);
+    // Random timeouts have so few values that two runs may be equal by chance.
+    let example = edit_example(r#"{"kind": kind,"#, r#"{"kind": kind, "noise": random.random(),"#);
+    run("check --seeds 0..1", &example).assert(1, &["not deterministic"]);
 }
 
 #[test]
