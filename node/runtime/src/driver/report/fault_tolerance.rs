@@ -31,6 +31,7 @@ impl SituationMonitor {
 
         // Assume that any membership change is complete (`settled`) and all are up (`planned`).
         let mut warnings = Layout::clone(&self.layout).settled().planned().warnings();
+
         warnings.extend(storage_warning(cx));
         for warning in warnings.iter().filter(|warning| !self.logged.contains(warning)) {
             tracing::warn!(node = cx.config.node, "{warning}");
@@ -66,7 +67,8 @@ impl SituationMonitor {
     }
 }
 
-/// Only the member itself can tell that it was added as one with a disk, but has none.
+/// Returns a warning if this member was added as one with a disk, but has none. Its peers can't
+/// tell.
 fn storage_warning(cx: &Context) -> Option<String> {
     let info = MemberInfo::decode(&cx.raft.configuration().member(cx.me.node)?.info).ok()?;
     let is_misstated =
@@ -75,7 +77,8 @@ fn storage_warning(cx: &Context) -> Option<String> {
     is_misstated.then(|| {
         format!(
             "this member stores its log in memory, but the cluster counts it as a copy on disk; \
-             restart it, and run `holm members replace {} --memory --incarnation NEW`",
+             give it a disk and replace it, or else restart it, and run `holm members replace {} \
+             --memory --incarnation NUMBER` with the number that it then logs",
             cx.config.node
         )
     })
