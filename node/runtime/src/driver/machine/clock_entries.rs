@@ -8,7 +8,7 @@ use crate::config::time::millis;
 use crate::driver::context::Context;
 use crate::driver::log::writer::LogWriter;
 use crate::state::system::Command;
-use holm_raft_core::{Index, bug};
+use holm_raft_core::{Index, Term, bug};
 use std::time::Duration;
 
 /// The minimum number of ticks between two proposals of system commands.
@@ -19,8 +19,8 @@ const PAUSE_TICKS: u64 = 20;
 pub(crate) struct ClockEntries {
     /// The earliest tick for the next proposal.
     next_tick: u64,
-    /// The clock reading at the first tick of the current leadership, in milliseconds.
-    leader_since: Option<u64>,
+    /// The term of the current leadership, and the clock's milliseconds at its first tick.
+    leader_since: Option<(Term, u64)>,
     /// Whether the next command is due even if nothing expires.
     is_requested: bool,
     /// The last index of the log at the time when the next command became due.
@@ -40,13 +40,14 @@ impl ClockEntries {
 
     /// Returns the time until the next clock entry, if this member leads and will need one.
     pub(crate) fn time_until_due(&self, cx: &Context) -> Option<Duration> {
-        let leader_for_ms = cx.env.clock.now().saturating_sub(self.leader_since?);
+        let (_, since) = self.leader_since?;
+        let leader_for_ms = cx.env.clock.now().saturating_sub(since);
         cx.system.ms_until_clock_entry(leader_for_ms).map(Duration::from_millis)
     }
 
     /// If this member is the leader, proposes the system command that is currently due, if
     /// any. Examples are a clock entry, whose timestamp lets keys expire in an idle cluster, and a
-    /// new key for user sessions. A lost proposal is repeated later.
+    /// new key for user sessions. A lost proposal is repeated later. `now` is in milliseconds.
     pub(crate) fn propose_if_due(
         &mut self,
         cx: &mut Context,
@@ -60,9 +61,11 @@ impl ClockEntries {
             return;
         }
 
-        // `now` is in milliseconds. The first call as the leader records the start of the
-        // leadership.
-        let leader_for_ms = now.saturating_sub(*self.leader_since.get_or_insert(now));
+        // A member may lose and regain the leadership between two calls.
+        let term = cx.raft.status_summary().term;
+        self.leader_since.take_if(|(led_term, _)| *led_term != term);
+        let (_, since) = *self.leader_since.get_or_insert((term, now));
+        let leader_for_ms = now.saturating_sub(since);
 
         if cx.is_stopping() || log.is_disk_full() || cx.is_state_blocked() {
             return;
