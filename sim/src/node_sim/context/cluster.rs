@@ -58,6 +58,12 @@ fn message_key(Message { from, to, term, body }: &Message) -> Option<String> {
     is_traced.then(|| format!("{} {} {} {term} {body}", from.node, to.node, body.name()))
 }
 
+/// Records a commit at the core's output, because the member may stop in the same iteration.
+pub(crate) fn record_commit(raft: &Raft) {
+    let commit = raft.status_summary().committed.0;
+    Findings::with(|findings| findings.commit = findings.commit.max(commit));
+}
+
 /// Records how much of a member's log is durable, and whether its core reports redundancy: that any
 /// majority can elect a leader, even one that includes the witness.
 pub(crate) fn record_redundancy(member: u64, raft: &Raft) {

@@ -43,6 +43,7 @@ pub(super) fn observe(probe: Probe<'_>) {
             cluster::record_iteration(member, status, applied);
         }
         Probe::Output(raft, _) => {
+            cluster::record_commit(raft);
             cluster::record_redundancy(current_member(), raft);
             cluster::record_failed_disks(current_member(), raft);
             hold_time::check(current_member(), raft);
