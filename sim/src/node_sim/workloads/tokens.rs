@@ -398,11 +398,16 @@ impl MemberSessions<'_> {
                 refused.insert(member_id);
             }
 
+            // Without a leader, each further step would only add a timeout to this one operation.
+            if result == OpenResult::Inconclusive {
+                return;
+            }
+
             let result = self.present(&session.token, LeaderCheck::Always).await;
             if *is_acknowledged && matches!(result, OpenResult::Opened(_)) {
                 report!(REVOKED_REFUSED, "member {} opens a revoked token", self.member.node);
             }
-            if has_violation() {
+            if result == OpenResult::Inconclusive || has_violation() {
                 return;
             }
         }
