@@ -36,7 +36,8 @@ const DISK_JOBS_MAX: u32 = 40;
 /// Remembers since when each discrepancy has been in every sample.
 pub(super) struct ReportChecker {
     samples: u64,
-    since: BTreeMap<String, Duration>,
+    /// The key includes the member's number of starts, because each process needs its own delay.
+    since: BTreeMap<(u64, String), Duration>,
     /// The time in which a report follows a change, and in which a member cleans up its files.
     delay: Duration,
 }
@@ -56,12 +57,15 @@ impl ReportChecker {
 
         let time = Duration::from_micros(now());
         let earlier = std::mem::take(&mut self.since);
-        for discrepancy in members.iter().flat_map(find_discrepancies) {
-            let since = earlier.get(&discrepancy).copied().unwrap_or(time);
-            if time - since > self.delay {
-                report!(NAME, "for {:?}, {discrepancy}", time - since);
+        for member in members {
+            for discrepancy in find_discrepancies(member) {
+                let key = (activity::count(member.node, Activity::Start), discrepancy);
+                let since = earlier.get(&key).copied().unwrap_or(time);
+                if time - since > self.delay {
+                    report!(NAME, "for {:?}, {}", time - since, key.1);
+                }
+                self.since.insert(key, since);
             }
-            self.since.insert(discrepancy, since);
         }
     }
 }
