@@ -44,7 +44,7 @@ impl Raft {
     /// [promise](Raft::promise_millis).
     pub(crate) fn on_election_timeout(&mut self) {
         if self.core.awaits_votes_on_disks() {
-            return;
+            return self.repeat_vote_requests();
         }
         self.back_off_after_failed_election();
 
@@ -66,6 +66,22 @@ impl Raft {
             }
             // A learner always uses pre-vote, so that it cannot disrupt the voters.
             Candidacy::Voter | Candidacy::Learner => self.pre_campaign(),
+        }
+    }
+
+    /// Asks again for the votes that no disk can have delayed. A candidate may wait for a slow disk
+    /// for many timeouts, although a restart or a lost message has kept the deciding vote from it.
+    fn repeat_vote_requests(&mut self) {
+        let Role::Candidate(candidate) = &self.role else { return };
+        if self.is_own_vote_pending() {
+            return;
+        }
+
+        let last = self.core.log.last();
+        for to in self.core.other_voters() {
+            if !candidate.votes.contains_key(&to.node) && self.core.is_vote_overdue(to.node) {
+                self.core.send_after_write(to, Body::Vote { last, cause: Cause::Timeout });
+            }
         }
     }
 

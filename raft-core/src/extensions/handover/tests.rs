@@ -1,7 +1,9 @@
 //! Tests of the handover, and of elections on slow disks.
 
 use crate::testing::timed::{Cluster, data_bytes, id};
-use crate::{Body, Configuration, Input, Member, MemberRole, Message, NodeId, RequestNumber};
+use crate::{
+    Body, Cause, Configuration, Input, Member, MemberRole, Message, NodeId, RequestNumber,
+};
 use bytes::Bytes;
 
 const STALLED: u64 = u64::MAX;
@@ -180,6 +182,21 @@ fn election_waits_for_slow_candidate() {
         let elected = (cluster.leader(), cluster.term());
         assert_eq!(elected, (Some(3), term.next()), "the others sync in {others_millis} ms");
     }
+}
+
+#[test]
+fn slow_candidate_repeats_lost_vote_requests() {
+    let mut cluster = local(3);
+    cluster.sync_millis.insert(3, 1_000);
+    write_for_seconds(&mut cluster, 5);
+    let term = cluster.term();
+
+    cluster.is_lost = |message| matches!(message.body, Body::Vote { cause: Cause::Transfer, .. });
+    cluster.raft(1).step(Input::Transfer { to: NodeId(3) });
+    cluster.run_until(|cluster| cluster.leader().is_none());
+    cluster.run_until(|cluster| cluster.leader().is_some());
+
+    assert_eq!((cluster.leader(), cluster.term()), (Some(3), term.next()));
 }
 
 #[test]
