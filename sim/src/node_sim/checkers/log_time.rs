@@ -117,9 +117,11 @@ pub(crate) fn record_iteration(node: u64, status: &StatusSummary, applied: Index
         let idle = Duration::from_micros(now() - times.idle_since_micros);
 
         let tenure = Duration::from_micros(times.idle_since_micros.saturating_sub(elected_micros));
-        // The clock may run 10% slow, and the leader acts at its next tick.
-        let limit =
-            (CLOCK_ENTRY_INTERVAL * 10 / 9).max(tenure).max(*tick * CLOCK_ENTRY_TICKS) + *tick * 2;
+
+        // The clock may run 10% fast during the tenure, and 10% slow afterwards. The leader acts at
+        // its next tick.
+        let interval = CLOCK_ENTRY_INTERVAL.max(tenure * 11 / 10) * 10 / 9;
+        let limit = interval.max(*tick * CLOCK_ENTRY_TICKS) + *tick * 2;
         let is_expiry_reached =
             || times.committed.get(&applied.0).is_none_or(|(_, time)| *time >= times.due_ms);
         ensure(idle <= limit || is_expiry_reached(), CLOCK_ENTRIES, || {
