@@ -69,18 +69,21 @@ impl Raft {
         }
     }
 
-    /// Asks again for the votes that no disk can have delayed. A candidate may wait for a slow disk
-    /// for many timeouts, although a restart or a lost message has kept the deciding vote from it.
+    /// Asks again for the missing votes. A candidate may wait for a slow disk for many timeouts,
+    /// during which a lost request would otherwise stay lost.
     fn repeat_vote_requests(&mut self) {
         let Role::Candidate(candidate) = &self.role else { return };
+
+        // The first requests have not been sent yet.
         if self.is_own_vote_pending() {
             return;
         }
 
-        let last = self.core.log.last();
+        // The cause `Timeout` overrides no promise to a leader, so it is always safe.
+        let request = Body::Vote { last: self.core.log.last(), cause: Cause::Timeout };
         for to in self.core.other_voters() {
-            if !candidate.votes.contains_key(&to.node) && self.core.is_vote_overdue(to.node) {
-                self.core.send_after_write(to, Body::Vote { last, cause: Cause::Timeout });
+            if !candidate.votes.contains_key(&to.node) {
+                self.core.send_after_write(to, request.clone());
             }
         }
     }

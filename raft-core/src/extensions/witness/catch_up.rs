@@ -46,8 +46,8 @@ pub(super) struct CatchUp {
     snapshot_stored: Option<u64>,
     /// The match index at the last tick, exact or not.
     matched: Index,
-    /// The size of the last snapshot that the voter was sent. A response to a first chunk reveals
-    /// it, so it is 0 for a snapshot of one chunk.
+    /// The last known size of a snapshot that the voter was sent, or `None` if it was sent none.
+    /// The size is 0 while unknown, as it is for a snapshot of one chunk.
     snapshot_bytes: Option<u64>,
     /// The ticks since the last progress, without and with data in transit.
     idle_ticks: u32,
