@@ -383,7 +383,8 @@ impl MemberSessions<'_> {
         // Rejections are tracked per incarnation, because a member that loses its log starts over.
         let member_id = (self.member.node, self.node.status().borrow().incarnation.0);
 
-        for RevokedSession { session, is_acknowledged, refused } in revoked {
+        // The newest token comes first, because a stale member would accept that one.
+        for RevokedSession { session, is_acknowledged, refused } in revoked.iter_mut().rev() {
             let opens_locally = opener.open_local::<u64>(&session.token).is_ok();
             let result = self.present(&session.token, LeaderCheck::IfUnknown).await;
             let opens = opens_locally || matches!(result, OpenResult::Opened(_));
