@@ -18,7 +18,7 @@
 //! | | `draw_election_timeout` | one to two election timeouts |
 //! | | `expects_leader`, `is_transmitting_with`, `yield_to_rival` | no effect |
 //! | [`disks`]: slow disks | `awaits_votes_on_disks`, `disk_allowance_ticks` | no wait |
-//! | | `has_disk_failed`, `is_disk_stalled` | false |
+//! | | `has_disk_failed`, `is_disk_stalled`, `is_vote_overdue` | false |
 //! | [`handover`]: a leader without progress | `tick_handover`, `is_pausing` | the leader stays |
 //! | [`flow_control`] | `round_interval`, `inflight_limits`, `chunk_limits` | as configured |
 //! | | `is_heartbeat_due`, `voters_for_reads` | each round goes to all followers |

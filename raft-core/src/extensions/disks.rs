@@ -281,6 +281,12 @@ impl Core {
         self.peers.has_links() && age_ticks < allowed_ticks
     }
 
+    /// Whether the election has lasted longer than the disk of `voter` needs for a vote.
+    pub(crate) fn is_vote_overdue(&self, voter: NodeId) -> bool {
+        let age_millis = self.config.millis(self.disk.election_age_ticks.unwrap_or(0));
+        self.sync_millis_of(voter).saturating_mul(ALLOWED_SYNCS) < age_millis
+    }
+
     /// Returns the ticks that an election allows for its candidate, which need not be part of the
     /// fastest quorum. Among several, only the one that has this member's vote counts.
     fn candidate_ticks(&self) -> u32 {

@@ -81,8 +81,10 @@ impl Raft {
 
         // The cause `Timeout` overrides no promise to a leader, so it is always safe.
         let request = Body::Vote { last: self.core.log.last(), cause: Cause::Timeout };
+
+        // A request restarts the timer of a voter that grants it, so a slow one is left alone.
         for to in self.core.other_voters() {
-            if !candidate.votes.contains_key(&to.node) {
+            if !candidate.votes.contains_key(&to.node) && self.core.is_vote_overdue(to.node) {
                 self.core.send_after_write(to, request.clone());
             }
         }
