@@ -12,6 +12,7 @@ use crate::node_sim::context::cluster::{is_redundant, sync_count};
 use crate::node_sim::context::findings::{count_event, now, report};
 use crate::node_sim::context::{configurations, wait_until};
 use crate::node_sim::schedule::Action;
+use crate::node_sim::world::calls;
 use crate::node_sim::world::member::Member;
 use holm_runtime::Role;
 use holm_wal::Lie;
@@ -146,6 +147,12 @@ impl Nemesis {
         planned.record_begin();
         self.record_before_stop(member);
         member.kill();
+
+        // A power cut may follow at the next call. The sync point must be durable by then, or the
+        // corruption would look like a torn write.
+        if calls::are_numbered() {
+            _ = member.disk().attach().open("committed").and_then(|file| file.sync());
+        }
 
         // In an inexact plan, the action's time selects a variant of the fault.
         let has_variants = !self.plan.settings.exact;
