@@ -61,7 +61,7 @@ boot() {
         var_disk=()
         [ "$n" != $separate_var ] || var_disk=(-drive "file=var$n,format=raw,if=virtio")
 
-        qemu-system-x86_64 -machine accel=kvm:tcg -m 512 -nodefaults -display none \
+        qemu-system-x86_64 -machine "accel=${QEMU_ACCEL:-kvm:tcg}" -m 512 -nodefaults -display none \
             -serial "file:console$n" -kernel system/boot/vmlinuz-* \
             -append 'root=/dev/nvme0n1 rw console=ttyS0 quiet mitigations=off cryptomgr.notests' \
             -drive "file=disk$n,format=raw,if=none,id=disk" -device nvme,drive=disk,serial=1 \
