@@ -303,9 +303,11 @@ impl Nemesis {
                     })
                 })
         };
+        if let Some(excuse) = find_excuse(&survivors, are_connected, is_quorum) {
+            return Err(excuse);
+        }
 
-        // A member that has lost its database must be able to fetch a recent one. This limit comes
-        // first, because it outlasts a restart that leaves no quorum for a moment.
+        // A member that has lost its database must be able to fetch a recent one.
         for member in statuses.keys().filter_map(|node| self.member(*node)) {
             let is_available = |source| {
                 survivors.iter().any(|survivor| survivor.node == source)
@@ -314,10 +316,6 @@ impl Nemesis {
             if self.lacks_source(member, is_available) {
                 return Err(Excuse::NoRecentDatabase);
             }
-        }
-
-        if let Some(excuse) = find_excuse(&survivors, are_connected, is_quorum) {
-            return Err(excuse);
         }
 
         let leader = cluster::leader();

@@ -183,7 +183,7 @@ impl Nemesis {
     }
 
     /// Returns whether `member` has lost its database, and no available member can replace that.
-    pub(super) fn lacks_source(&self, member: &Member, is_available: impl Fn(u64) -> bool) -> bool {
+    pub(crate) fn lacks_source(&self, member: &Member, is_available: impl Fn(u64) -> bool) -> bool {
         if let Some(source) = member.source.get() {
             return !is_available(source);
         }

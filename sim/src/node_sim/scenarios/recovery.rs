@@ -41,8 +41,7 @@ impl Nemesis {
 
         let cut_links = self.cut_remaining_links();
         if !cut_links.is_empty() {
-            if !Excuse::NoRecentDatabase.applies_if(self.survey() == Err(Excuse::NoRecentDatabase))
-            {
+            if !Excuse::NoRecentDatabase.applies_if(self.is_database_cut_off()) {
                 self.check_liveness().await;
             }
             self.check_routes().await;
@@ -54,6 +53,16 @@ impl Nemesis {
         self.check_liveness().await;
         self.check_routes().await;
         self.check_refusals();
+    }
+
+    /// Whether the links keep a member that has lost its database from the source of a copy.
+    fn is_database_cut_off(&self) -> bool {
+        let graph = self.reachability();
+        configured(&self.members).any(|member| {
+            self.lacks_source(member, |source| {
+                graph.contains(source) && graph.route(member.node, source) != Route::None
+            })
+        })
     }
 
     /// Checks that no member refused a peer for running on an older copy of its disk, or for
