@@ -86,6 +86,8 @@ pub(crate) enum Comparison {
 impl Contents {
     /// Stands for a database whose `hash_state` has failed.
     pub(crate) const UNHASHABLE: Self = Self { hash: u64::MAX, size: 0, version: u32::MAX };
+    /// Stands for the server's initial state, whose hash must not depend on its release.
+    pub(crate) const EMPTY_STORE: Self = Self::in_memory(0, 0);
     /// The highest `size` that a single hashed value can have.
     const VALUE_SIZE_MAX: u64 = 2;
 

@@ -1,9 +1,13 @@
-//! Tests of the state version and the state machine's name with which a new cluster begins.
+//! Tests of the state, its version and the state machine's name with which a new cluster begins.
 
 use crate::handle::NodeInternals;
-use crate::store::Store;
+use crate::messages::identity::Identity;
+use crate::storage::identity;
+use crate::storage::member_files::MemberFiles;
+use crate::store::{Command, Store};
 use crate::testing::{Cluster, wait_for_status};
 use crate::{Node, Position, ReadOptions, StateMachine, import_into, stage, stage_import};
+use holm_raft_core::{Incarnation, MemberId, NodeId};
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
 
@@ -157,4 +161,21 @@ async fn streamed_backup_has_a_format_that_its_reader_supports() {
             node.handle().stream_backup(ReadOptions::default(), format_max).await.unwrap();
         assert!(stream.chunks.recv().await.unwrap().starts_with(prefix), "{format_max}");
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn entries_of_an_empty_store_are_not_applied_to_a_filled_one() {
+    let cluster = Cluster::<Store>::start(3).await;
+    cluster[1].propose(Command::Add { name: "visits".into(), by: 1 }).await.unwrap();
+    let filled = cluster[3].read(Store::clone).await.unwrap();
+    let me = MemberId::new(NodeId(3), Incarnation(cluster[3].status_now().incarnation.0));
+    cluster.stop([3]).await;
+
+    // A crash at the first entries leaves the record as the first start has written it.
+    let disk = cluster.env(3).disk;
+    let machine = MemberFiles::load(&*disk, me).unwrap().identity.unwrap().machine;
+    identity::save(&*disk, me, &Identity { machine, ..Identity::default() }).unwrap();
+
+    let node = cluster.builder(3).open(filled).await.unwrap();
+    assert_eq!(node.read(|store| store.counter("visits")).await, Ok(1));
 }

@@ -35,6 +35,7 @@ use crate::storage::identity::{FILE, claim};
 use crate::storage::member_files::Update;
 use bytes::Bytes;
 use holm_raft_core::{Index, MemberId, NodeId, Raft};
+use holm_state::machine::STORE_NAME;
 use holm_wal::{Disk, Error, Snapshot};
 use std::sync::Arc;
 
@@ -170,6 +171,16 @@ impl IdentityCheck {
             return Ok(None);
         }
 
+        // An empty store leaves no copy, so it may have been the state for the log's entries. The
+        // filled one gets no copy either, because the next restart would trust that.
+        let has_only_matching_entries = history == History::Bound && initial.is_none();
+        let is_in_use = self.own.is_established || snapshot.is_some();
+        let is_filled_store = self.own.machine.name == STORE_NAME && given != Contents::EMPTY_STORE;
+        if is_filled_store && copy.state.is_none() && has_only_matching_entries && !is_in_use {
+            self.unchecked_memory = Some(UncheckedState::new(given.hash, false));
+            return Ok(Some(Hold::Unchecked));
+        }
+
         let known = initial.filter(|initial| *initial != Contents::UNHASHABLE);
         let expected = known.map(|initial| initial.hash);
         let (contents, lacks_copy) = copy.reconcile(replica, given, expected)?;
@@ -180,11 +191,13 @@ impl IdentityCheck {
         }
         self.own.initial = Some(contents);
 
-        let has_only_matching_entries = history == History::Bound && initial.is_none();
-        if self.own.is_established || snapshot.is_some() || has_only_matching_entries {
+        if is_in_use || has_only_matching_entries {
             return Ok(None);
         }
-        self.unchecked_memory = Some(UncheckedState::new(contents.hash, lacks_copy));
+
+        // A restart compares the state again if the record has any hash.
+        let is_unrecorded = lacks_copy && initial.is_none();
+        self.unchecked_memory = Some(UncheckedState::new(contents.hash, is_unrecorded));
         Ok(Some(Hold::Unchecked))
     }
 

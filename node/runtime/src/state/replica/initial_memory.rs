@@ -15,9 +15,8 @@ use std::sync::Arc;
 impl<S: StateMachine> Replica<S> {
     /// Summarizes the state before the first entry.
     pub(crate) fn hash_initial(&self) -> Contents {
-        // The server's hash must not depend on its release.
         if self.is_empty_store() {
-            return Contents::in_memory(0, 0);
+            return Contents::EMPTY_STORE;
         }
 
         let version = self.lowest_whole_version();
