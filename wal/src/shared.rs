@@ -107,7 +107,8 @@ impl SharedWal {
     /// As for [`Wal::compact_to`] and [`Wal::sync`]. After [`Error::Full`], the compaction may
     /// still become durable with a later sync.
     pub fn compact_to(&self, index: Index) -> Result<(), Error> {
-        self.write_durably(|wal| wal.compact_to(index).map(drop))
+        self.lock().wal.compact_to(index)?;
+        self.commit()
     }
 
     /// Frees the space that the log keeps for further writes, for example after a burst. The work
@@ -116,7 +117,9 @@ impl SharedWal {
     /// # Errors
     /// As for [`Wal::sync`]. After [`Error::Full`], call it again, because it may have freed space.
     pub fn release_space(&self) -> Result<bool, Error> {
-        self.write_durably(|wal| Ok(wal.release_space()))
+        let is_done = self.lock().wal.release_space();
+        self.commit()?;
+        Ok(is_done)
     }
 
     /// The indexes of the durable entries. The range is empty if there are none.
@@ -155,32 +158,31 @@ impl SharedWal {
     }
 
     fn append_entries(&self, entries: &mut [Entry]) -> Result<RangeInclusive<Index>, Error> {
+        let mut state = self.lock();
+
         // After a sync has found the disk full, the log refuses entries until another succeeds.
-        let is_disk_full = self.lock().wal.is_disk_full();
-        if is_disk_full {
-            self.commits.commit(|| self.sync())?;
+        if state.wal.is_disk_full() {
+            drop(state);
+            self.commit()?;
+            state = self.lock();
         }
 
-        self.write_durably(|wal| {
-            let last = wal.last();
-            let mut id = EntryId::new(last.term.max(Term(1)), last.index);
-            for entry in &mut *entries {
-                id.index = id.index.next();
-                entry.id = id;
-            }
+        let last = state.wal.last();
+        let mut id = EntryId::new(last.term.max(Term(1)), last.index);
+        for entry in &mut *entries {
+            id.index = id.index.next();
+            entry.id = id;
+        }
+        state.wal.append(&Batch { entries, ..Batch::default() })?;
+        drop(state);
 
-            wal.append(&Batch { entries, ..Batch::default() })?;
-            Ok(last.index.next()..=id.index)
-        })
+        self.commit()?;
+        Ok(last.index.next()..=id.index)
     }
 
-    fn write_durably<T>(
-        &self,
-        write: impl FnOnce(&mut Wal) -> Result<T, Error>,
-    ) -> Result<T, Error> {
-        let value = write(&mut self.lock().wal)?;
-        self.commits.commit(|| self.sync())?;
-        Ok(value)
+    /// Waits until all earlier writes are durable. The caller must not hold the lock.
+    fn commit(&self) -> Result<(), Error> {
+        self.commits.commit(|| self.sync())
     }
 
     /// Makes all earlier writes durable. Only one thread at a time calls this method.
