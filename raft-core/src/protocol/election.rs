@@ -69,7 +69,7 @@ impl Raft {
         }
     }
 
-    /// Asks again for the missing votes. A candidate may wait for a slow disk for many timeouts,
+    /// Asks again for the overdue votes. A candidate may wait for a slow disk for many timeouts,
     /// during which a lost request would otherwise stay lost.
     fn repeat_vote_requests(&mut self) {
         let Role::Candidate(candidate) = &self.role else { return };
@@ -82,7 +82,7 @@ impl Raft {
         // The cause `Timeout` overrides no promise to a leader, so it is always safe.
         let request = Body::Vote { last: self.core.log.last(), cause: Cause::Timeout };
 
-        // A request restarts the timer of a voter that grants it, so a slow one is left alone.
+        // A request restarts the timer of a voter that grants it, so it must not come too early.
         for to in self.core.other_voters() {
             if !candidate.votes.contains_key(&to.node) && self.core.is_vote_overdue(to.node) {
                 self.core.send_after_write(to, request.clone());
