@@ -29,7 +29,7 @@ struct Times {
     appended: BTreeMap<EntryId, [u64; 2]>,
     /// All members' clock readings at the same moments.
     readings: BTreeMap<EntryId, BTreeMap<u64, u64>>,
-    /// Each term's leader, and the simulated time of its election.
+    /// Each term's leader, and its clock's reading at the election.
     elections: BTreeMap<Term, (u64, u64)>,
     /// The id and the log time of each committed entry.
     committed: BTreeMap<u64, (EntryId, u64)>,
@@ -48,6 +48,8 @@ struct MemberClock {
     tick: Duration,
     /// The reading at the member's latest iteration as leader.
     reading: u64,
+    /// The reading at `Times::idle_since_micros`.
+    idle_since: u64,
 }
 
 impl RunState for Times {}
@@ -64,10 +66,24 @@ impl Times {
         let (leader, _) = *self.elections.get(&first.term)?;
         Some(reading_at(first, leader)?.saturating_sub(reading_at(previous, leader)?))
     }
+
+    /// Returns the reading of the clock of `leader` at its first appearance in `term`.
+    fn elected_at(&mut self, term: Term, leader: u64) -> u64 {
+        let reading = self.clocks[&leader].clock.now();
+        self.elections.entry(term).or_insert((leader, reading)).1
+    }
+
+    fn restart_idle_time(&mut self) {
+        self.idle_since_micros = now();
+        for member in self.clocks.values_mut() {
+            member.idle_since = member.clock.now();
+        }
+    }
 }
 
 pub(crate) fn record_start(node: u64, clock: Arc<dyn Clock>, tick: Duration) {
-    Times::with(|times| times.clocks.insert(node, MemberClock { clock, tick, reading: 0 }));
+    let member = MemberClock { idle_since: clock.now(), clock, tick, reading: 0 };
+    Times::with(|times| times.clocks.insert(node, member));
 }
 
 /// From now on, requires an idle leader to append entries that advance log time, until `ttl` after
@@ -76,7 +92,7 @@ pub(crate) fn expect_expiry(index: Index, ttl: Duration) {
     let due_ms = time_at(index.0) + u64::try_from(ttl.as_millis()).expect("the TTL is short");
     Times::with(|times| {
         times.due_ms = due_ms;
-        times.idle_since_micros = now();
+        times.restart_idle_time();
     });
 }
 
@@ -84,7 +100,7 @@ pub(crate) fn expect_expiry(index: Index, ttl: Duration) {
 pub(crate) fn record_output(node: u64, raft: &Raft) {
     let status = raft.status_summary();
     if status.role == "leader" {
-        Times::with(|times| _ = times.elections.entry(status.term).or_insert((node, now())));
+        Times::with(|times| times.elected_at(status.term, node));
     }
 }
 
@@ -96,12 +112,12 @@ pub(crate) fn record_iteration(node: u64, status: &StatusSummary, applied: Index
     }
 
     Times::with(|times| {
-        let (_, elected_micros) = *times.elections.entry(status.term).or_insert((node, now()));
+        let elected_at = times.elected_at(status.term, node);
         let readings = times.clocks.iter().map(|(id, member)| (*id, member.clock.now()));
         times.readings.entry(status.last).or_insert_with(|| readings.collect());
 
         // If the last entry is new, it was appended between the previous reading and this one.
-        let MemberClock { clock, tick, reading } =
+        let MemberClock { clock, reading, .. } =
             times.clocks.get_mut(&node).expect("the member has started");
         let before = std::mem::replace(reading, clock.now());
         times.appended.entry(status.last).or_insert([before, *reading]);
@@ -112,16 +128,18 @@ pub(crate) fn record_iteration(node: u64, status: &StatusSummary, applied: Index
         }
         if status.last != times.idle_entry {
             times.idle_entry = status.last;
-            times.idle_since_micros = now();
+            times.restart_idle_time();
         }
-        let idle = Duration::from_micros(now() - times.idle_since_micros);
 
-        let tenure = Duration::from_micros(times.idle_since_micros.saturating_sub(elected_micros));
+        // The leader sleeps in simulated time until its own clock should have reached the end of
+        // the interval, so the slower of the two decides.
+        let MemberClock { tick, reading, idle_since, .. } = times.clocks[&node];
+        let idle = Duration::from_micros(now() - times.idle_since_micros)
+            .min(Duration::from_millis(reading.saturating_sub(idle_since)));
 
-        // The clock may run 10% fast during the tenure, and 10% slow afterwards. The leader acts at
-        // its next tick.
-        let interval = CLOCK_ENTRY_INTERVAL.max(tenure * 11 / 10) * 10 / 9;
-        let limit = interval.max(*tick * CLOCK_ENTRY_TICKS) + *tick * 2;
+        // The leader acts at its next tick.
+        let tenure = Duration::from_millis(idle_since.saturating_sub(elected_at));
+        let limit = CLOCK_ENTRY_INTERVAL.max(tenure).max(tick * CLOCK_ENTRY_TICKS) + tick * 2;
         let is_expiry_reached =
             || times.committed.get(&applied.0).is_none_or(|(_, time)| *time >= times.due_ms);
         ensure(idle <= limit || is_expiry_reached(), CLOCK_ENTRIES, || {
