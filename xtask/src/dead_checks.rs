@@ -26,10 +26,12 @@ const RUNS: [&str; 4] = [
 
 /// The arguments of `holm-sim` for mutations of the core or the node that reach a check only in
 /// another kind of run than their own.
-const FAILING_RUNS: [&str; 2] = [
+const FAILING_RUNS: [&str; 3] = [
     "mutants --everywhere --only WitnessAlwaysActive --starts 1 --control-seeds 0 \
      --past-violations 1 --known-seeds sim/node-mutations.txt",
     "sweep --world couriers --mutation NoTermJump --seeds 3..4",
+    "sweep sim/regressions/node/leader-killed-once-redundant.schedule --guarantees-only \
+     --mutation RedundantTooEarly --seeds 0..20",
 ];
 
 /// The functions and macros that report a violation.
