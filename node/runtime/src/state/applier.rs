@@ -165,6 +165,11 @@ pub(crate) trait AnyReplica: Send {
         Ok(())
     }
 
+    /// See [`Replica::clear_store`].
+    fn clear_store(&mut self) -> bool {
+        false
+    }
+
     /// See [`Replica::open`].
     fn open(
         &mut self,
@@ -192,6 +197,10 @@ impl<S: StateMachine> AnyReplica for Replica<S> {
 
     fn replace_initial(&mut self, copy: &[u8]) -> Result<(), String> {
         Self::replace_initial(self, copy)
+    }
+
+    fn clear_store(&mut self) -> bool {
+        Self::clear_store(self)
     }
 
     fn open(

@@ -1,7 +1,6 @@
 //! Tests of the state, its version and the state machine's name with which a new cluster begins.
 
 use crate::handle::NodeInternals;
-use crate::messages::identity::Identity;
 use crate::storage::identity;
 use crate::storage::member_files::MemberFiles;
 use crate::store::{Command, Store};
@@ -165,17 +164,23 @@ async fn streamed_backup_has_a_format_that_its_reader_supports() {
 
 #[tokio::test(start_paused = true)]
 async fn entries_of_an_empty_store_are_not_applied_to_a_filled_one() {
-    let cluster = Cluster::<Store>::start(3).await;
+    let mut cluster = Cluster::<Store>::new(2);
+    let status = cluster.open(1).await.status_now();
+    let me = MemberId::new(NodeId(1), Incarnation(status.incarnation.0));
+    let disk = cluster.env(1).disk;
+    let first_record = MemberFiles::load(&*disk, me).unwrap().identity.unwrap();
+
+    cluster.open(2).await;
     cluster[1].propose(Command::Add { name: "visits".into(), by: 1 }).await.unwrap();
-    let filled = cluster[3].read(Store::clone).await.unwrap();
-    let me = MemberId::new(NodeId(3), Incarnation(cluster[3].status_now().incarnation.0));
-    cluster.stop([3]).await;
+    let filled = cluster[1].read(Store::clone).await.unwrap();
+    cluster.stop([1, 2]).await;
 
     // A crash at the first entries leaves the record as the first start has written it.
-    let disk = cluster.env(3).disk;
-    let machine = MemberFiles::load(&*disk, me).unwrap().identity.unwrap().machine;
-    identity::save(&*disk, me, &Identity { machine, ..Identity::default() }).unwrap();
+    identity::save(&*disk, me, &first_record).unwrap();
 
-    let node = cluster.builder(3).open(filled).await.unwrap();
-    assert_eq!(node.read(|store| store.counter("visits")).await, Ok(1));
+    let first = cluster.builder(1).open(filled.clone()).await.unwrap();
+    let second = cluster.builder(2).open(filled).await.unwrap();
+    for node in [&first, &second] {
+        assert_eq!(node.read(|store| store.counter("visits")).await, Ok(1));
+    }
 }

@@ -35,7 +35,6 @@ use crate::storage::identity::{FILE, claim};
 use crate::storage::member_files::Update;
 use bytes::Bytes;
 use holm_raft_core::{Index, MemberId, NodeId, Raft};
-use holm_state::machine::STORE_NAME;
 use holm_wal::{Disk, Error, Snapshot};
 use std::sync::Arc;
 
@@ -118,10 +117,15 @@ impl IdentityCheck {
             copy.discard()?;
         }
 
+        // An empty store needs no copy, because its recorded hash suffices to restore it.
+        let initial = recorded.as_ref().and_then(|recorded| recorded.initial);
+        if initial == Some(Contents::EMPTY_STORE) && copy.state.is_none() && replica.clear_store() {
+            own.initial = initial;
+        }
+
         // A member that has applied the cluster's log (is established) keeps its recorded initial
         // state, whatever the database contains now.
         let given = own.initial;
-        let initial = recorded.as_ref().and_then(|recorded| recorded.initial);
         let mut needs_save = false;
         if let Some(Identity { machine, is_established: true, .. }) = recorded {
             // An unnamed state machine can match a named one, so the record may need an update.
@@ -171,16 +175,6 @@ impl IdentityCheck {
             return Ok(None);
         }
 
-        // An empty store leaves no copy, so it may have been the state for the log's entries. The
-        // filled one gets no copy either, because the next restart would trust that.
-        let has_only_matching_entries = history == History::Bound && initial.is_none();
-        let is_in_use = self.own.is_established || snapshot.is_some();
-        let is_filled_store = self.own.machine.name == STORE_NAME && given != Contents::EMPTY_STORE;
-        if is_filled_store && copy.state.is_none() && has_only_matching_entries && !is_in_use {
-            self.unchecked_memory = Some(UncheckedState::new(given.hash, false));
-            return Ok(Some(Hold::Unchecked));
-        }
-
         let known = initial.filter(|initial| *initial != Contents::UNHASHABLE);
         let expected = known.map(|initial| initial.hash);
         let (contents, lacks_copy) = copy.reconcile(replica, given, expected)?;
@@ -191,13 +185,14 @@ impl IdentityCheck {
         }
         self.own.initial = Some(contents);
 
-        if is_in_use || has_only_matching_entries {
+        let has_only_matching_entries = history == History::Bound && initial.is_none();
+        if self.own.is_established || snapshot.is_some() || has_only_matching_entries {
             return Ok(None);
         }
 
         // A restart compares the state again if the record has any hash.
-        let is_unrecorded = lacks_copy && initial.is_none();
-        self.unchecked_memory = Some(UncheckedState::new(contents.hash, is_unrecorded));
+        let needs_record = lacks_copy && initial.is_none();
+        self.unchecked_memory = Some(UncheckedState::new(contents.hash, needs_record));
         Ok(Some(Hold::Unchecked))
     }
 
@@ -250,7 +245,13 @@ impl IdentityCheck {
             return Ok(());
         }
 
-        let identity = Identity { machine: self.own.machine.clone(), ..Identity::default() };
+        // The hash takes the place of an empty store's copy.
+        let machine = self.own.machine.clone();
+        let is_empty_store =
+            !machine.is_database && self.own.initial == Some(Contents::EMPTY_STORE);
+        let initial = is_empty_store.then_some(Contents::EMPTY_STORE);
+
+        let identity = Identity { machine, initial, is_established: false };
         let failure = |source| Error::Io { doing: "writing", name: FILE.into(), source };
         claim(disk, me, &identity).map_err(failure)
     }

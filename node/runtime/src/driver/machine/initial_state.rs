@@ -74,23 +74,24 @@ fn write_error(error: io::Error) -> ReplicaError {
 /// An initial state that has yet to be compared with the cluster's.
 pub(super) struct UncheckedState {
     hash: u64,
-    /// Whether the storage lacks a copy, so that a restart might bring another state unnoticed.
-    lacks_copy: bool,
+    /// Whether the storage has neither a copy nor a hash, so that a restart might bring another
+    /// state unnoticed.
+    needs_record: bool,
     /// The cluster's initial state as recorded, once a peer has differed. It is `UNHASHABLE` while
     /// the copy is missing, or only peers differ that have not applied the log.
     recorded: Option<Contents>,
 }
 
 impl UncheckedState {
-    pub(super) const fn new(hash: u64, lacks_copy: bool) -> Self {
-        Self { hash, lacks_copy, recorded: None }
+    pub(super) const fn new(hash: u64, needs_record: bool) -> Self {
+        Self { hash, needs_record, recorded: None }
     }
 
     /// Whether the member may take entries from `peer`. A restart trusts a log with entries, so
     /// that it needs no peer, unless the storage has recorded a possible difference.
     pub(super) fn admits(&self, cx: &Context, peer: NodeId) -> bool {
         let differs = cx.capabilities.identity(peer).is_some_and(|peer| self.differs_from(peer));
-        !(differs || self.lacks_copy) || self.is_difference_saved(cx)
+        !(differs || self.needs_record) || self.is_difference_saved(cx)
     }
 
     /// Compares the state with the cluster's once a leader is known, and lets the applier use it or
@@ -109,7 +110,7 @@ impl UncheckedState {
         let record = match established.filter(|peer| self.differs_from(peer)) {
             Some(peer) => peer.initial,
             None if self.recorded.is_some() => self.recorded,
-            None => (self.lacks_copy || peers().any(|peer| self.differs_from(peer)))
+            None => (self.needs_record || peers().any(|peer| self.differs_from(peer)))
                 .then_some(Contents::UNHASHABLE),
         };
         if record != self.recorded {

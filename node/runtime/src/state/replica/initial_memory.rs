@@ -63,6 +63,15 @@ impl<S: StateMachine> Replica<S> {
         Ok(())
     }
 
+    /// Empties the state if it is a store with contents, and returns whether it was.
+    pub(crate) fn clear_store(&mut self) -> bool {
+        let is_filled_store = state_name::<S>() == STORE_NAME && !self.is_empty_store();
+        if is_filled_store {
+            (S::HOLM_HOOKS.clear)(&mut self.state);
+        }
+        is_filled_store
+    }
+
     fn is_empty_store(&self) -> bool {
         state_name::<S>() == STORE_NAME && (S::HOLM_HOOKS.size)(&self.state) == (0, 0)
     }
