@@ -154,6 +154,12 @@ pub(super) fn print_table(
     let all = all(world, selection)?.into_iter();
     let bugs: Vec<Mutant> =
         all.filter(|bug| bug.name().0.to_lowercase().contains(&only.to_lowercase())).collect();
+    if bugs.is_empty() {
+        return Err(format!(
+            "no mutation for this simulator has `{only}` in its name; try `--everywhere`, or \
+             another `--world`"
+        ));
+    }
     print_header(starts, columns);
 
     let next_index = AtomicUsize::new(0);
