@@ -39,7 +39,7 @@ struct Directory {
     is_corrupt: bool,
     /// The highest index that was committed at the time of the copy, whether or not it was applied.
     committed: u64,
-    /// Whether the member had a snapshot, or was up to date in a healthy cluster.
+    /// Whether the member had an intact snapshot, or was up to date in a healthy cluster.
     has_history: bool,
     has_installed: bool,
 }
@@ -65,13 +65,18 @@ impl Directory {
     fn of(survivor: &Survivor) -> Self {
         let member = (survivor.config)().node;
         let is_snapshot = |name: &str| name.starts_with("snapshot-") && name.ends_with(".holm");
+
+        // A member discards the log that follows its only snapshot if that is corrupt.
+        let has_snapshot = survivor.files.iter().any(|(name, _)| is_snapshot(name));
+        let has_history = has_snapshot && !survivor.is_corrupt;
+
         Self {
             member,
             files: survivor.files.clone(),
             initial: survivor.database.copy().open(),
             is_corrupt: survivor.is_corrupt,
             committed: Findings::with(|findings| findings.commit).max(log_time::last_index()),
-            has_history: survivor.files.iter().any(|(name, _)| is_snapshot(name)),
+            has_history,
             has_installed: Installers::with(|Installers(members)| members.contains(&member)),
         }
     }
