@@ -80,8 +80,12 @@ pub(crate) async fn next_crash() -> u64 {
     Calls::with(|calls| calls.crashing).expect("it is set before the notification")
 }
 
-pub(super) fn record_start(member: u64) {
-    Calls::with(|calls| calls.failed.remove(&member));
+pub(super) fn record_start(member: u64, disk: &SimDisk) {
+    // If the failing sync has met a stopped disk, its failure is left for the new process.
+    let [failing_syncs, ..] = disk.pending_faults();
+    if failing_syncs == 0 {
+        Calls::with(|calls| calls.failed.remove(&member));
+    }
 }
 
 /// Returns whether a call has failed in the member's current process, which may therefore stop.

@@ -69,7 +69,7 @@ pub(crate) async fn serve(state: Arc<MemberState>) -> Exit {
         count_event("restart: corrupt log");
     }
 
-    calls::record_start(state.node);
+    calls::record_start(state.node, &state.host.disk());
     older_builds::choose(&state);
     let env = state.env();
     if !try_join(&state, &env).await {
