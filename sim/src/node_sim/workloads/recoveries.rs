@@ -88,6 +88,10 @@ impl Survivor {
         Ok(disk)
     }
 
+    pub(super) fn has_intact_snapshot(&self) -> bool {
+        self.to_disk(0).is_ok_and(|disk| has_snapshot(&disk))
+    }
+
     /// Returns the last entry of the log, or that of a snapshot that has superseded the log.
     fn last_entry(&self) -> Result<EntryId, Failure> {
         let disk = self.to_disk(0)?;

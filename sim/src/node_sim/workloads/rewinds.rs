@@ -64,19 +64,13 @@ pub(crate) fn record_install(member: u64) {
 impl Directory {
     fn of(survivor: &Survivor) -> Self {
         let member = (survivor.config)().node;
-        let is_snapshot = |name: &str| name.starts_with("snapshot-") && name.ends_with(".holm");
-
-        // A member discards the log that follows its only snapshot if that is corrupt.
-        let has_snapshot = survivor.files.iter().any(|(name, _)| is_snapshot(name));
-        let has_history = has_snapshot && !survivor.is_corrupt;
-
         Self {
             member,
             files: survivor.files.clone(),
             initial: survivor.database.copy().open(),
             is_corrupt: survivor.is_corrupt,
             committed: Findings::with(|findings| findings.commit).max(log_time::last_index()),
-            has_history,
+            has_history: survivor.has_intact_snapshot(),
             has_installed: Installers::with(|Installers(members)| members.contains(&member)),
         }
     }

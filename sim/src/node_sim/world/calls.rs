@@ -36,7 +36,7 @@ struct Calls {
     last_number: u64,
     /// The active `fail-calls` of each member.
     failures: BTreeMap<u64, Failures>,
-    /// The members whose current process has had a call fail.
+    /// The members whose current process has had a call fail, or is about to.
     failed: BTreeSet<u64>,
     /// The member that has reached the call at which it crashes.
     crashing: Option<u64>,
@@ -81,14 +81,14 @@ pub(crate) async fn next_crash() -> u64 {
 }
 
 pub(super) fn record_start(member: u64, disk: &SimDisk) {
-    // If the failing sync has met a stopped disk, its failure is left for the new process.
+    // A sync on a stopped disk does not consume its injected failure, so the next process gets it.
     let [failing_syncs, ..] = disk.pending_faults();
     if failing_syncs == 0 {
         Calls::with(|calls| calls.failed.remove(&member));
     }
 }
 
-/// Returns whether a call has failed in the member's current process, which may therefore stop.
+/// Returns whether a call has failed or is about to in the member's process, which may then stop.
 pub(crate) fn has_failed(member: u64) -> bool {
     Calls::with(|calls| calls.failed.contains(&member))
 }
