@@ -12,8 +12,6 @@ mod guarantees;
 mod manual;
 #[path = "tidy/paths.rs"]
 mod paths;
-#[path = "tidy/releases.rs"]
-mod releases;
 #[path = "tidy/runtime_layout.rs"]
 mod runtime_layout;
 
