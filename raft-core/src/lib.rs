@@ -104,6 +104,8 @@ pub use extensions::{Announcement, PeerLink, Report, Rollback, WitnessStatus};
 pub use interface::input::Input;
 pub use interface::output::Output;
 pub use interface::stored::{Metadata, Stored};
+#[doc(hidden)]
+pub use protocol::backoff::Backoff;
 pub use protocol::quorum;
 pub use protocol::raft::Raft;
 #[doc(hidden)]

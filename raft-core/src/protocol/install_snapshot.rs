@@ -6,6 +6,10 @@
 //! or twice the latency of recent chunks if that is longer. While the follower does not respond at
 //! all, retransmissions back off exponentially.
 //!
+//! A follower may also respond for days and store nothing, as on a full disk. After a few
+//! retransmissions without progress, the leader therefore only probes, with a tiny chunk and a
+//! growing pause.
+//!
 //! The wait for a lost chunk must not count as latency, but a response does not name the
 //! transmission that it answers (Karn's problem). A retransmission therefore carries only half a
 //! chunk. If the follower's count ends there, the original was lost.
@@ -15,6 +19,7 @@
 //! if its own snapshot has identical bytes.
 
 use crate::mutation::bug;
+use crate::protocol::backoff::Backoff;
 use crate::protocol::raft::{Core, Raft, Role};
 use crate::protocol::slow_start::SlowStart;
 use crate::vocabulary::{
@@ -22,6 +27,7 @@ use crate::vocabulary::{
     Term,
 };
 use alloc::boxed::Box;
+use core::time::Duration;
 
 /// The maximum retransmission backoff, as a multiple of the election timeout.
 const BACKOFF_FACTOR_MAX: u32 = 16;
@@ -29,6 +35,11 @@ const BACKOFF_FACTOR_MAX: u32 = 16;
 const PROMPT_RESPONSE_DIVISOR: u32 = 8;
 /// With each response, the estimate of the chunk latency loses this fraction.
 const LATENCY_DECAY_DIVISOR: u32 = 4;
+/// The number of retransmissions without progress after which the leader only probes.
+const RETRANSMISSIONS_MAX: u32 = 4;
+/// The size of a probe. A follower reserves the space for the whole snapshot at its first chunk, so
+/// a small one tests as much as a large one.
+const PROBE_BYTES: u64 = 256;
 
 /// The leader's state of a snapshot transfer to one follower.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -51,7 +62,21 @@ pub(crate) struct SnapshotSender {
     slowest_ticks: u32,
     /// Ticks since the last progress or retransmission in which a chunk was in transit.
     transmission_ticks: u32,
+    retries: Retries,
     log_at_start: LogPosition,
+}
+
+/// The retransmissions since the last progress.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+struct Retries {
+    count: u32,
+    backoff: Backoff,
+    /// The shortest time between the latest retransmission and the next one.
+    pause_ticks: u32,
+}
+
+impl Retries {
+    const NONE: Self = Self { count: 0, backoff: Backoff::NEW, pause_ticks: 0 };
 }
 
 /// The extent of a leader's log at one moment. A snapshot transfer records this position when the
@@ -121,12 +146,14 @@ impl SnapshotSender {
             stalled_ticks: 0,
             slowest_ticks: 0,
             transmission_ticks: 0,
+            retries: Retries::NONE,
             log_at_start,
         }
     }
 
     /// Returns the next chunk, or `None` if no chunk may be sent now.
     pub(crate) fn next_chunk(&mut self, limits: ChunkLimits) -> Option<ChunkRange> {
+        let limits = self.effective_limits(limits);
         match &mut self.state {
             Phase::Offer { sent: true } => None,
             Phase::Offer { sent } => {
@@ -158,6 +185,26 @@ impl SnapshotSender {
                 Some(ChunkRange { snapshot: Some(*snapshot), offset, bytes_max })
             }
         }
+    }
+
+    /// Reduces the size of a chunk to that of a probe if retransmissions have not helped.
+    fn effective_limits(&self, mut limits: ChunkLimits) -> ChunkLimits {
+        if self.retries.count >= RETRANSMISSIONS_MAX {
+            limits.bytes_max = limits.bytes_max.min(PROBE_BYTES);
+        }
+        limits
+    }
+
+    /// Records that a chunk was sent. A retransmission lengthens the pause before the next one.
+    fn on_sent(&mut self, config: &Config, election_ticks: u32) {
+        if self.window == ChunkWindow::Open {
+            return;
+        }
+
+        let timeout = Duration::from_millis(config.millis(self.timeout_ticks(election_ticks)));
+        let pause = self.retries.backoff.next_pause(timeout);
+        self.retries.pause_ticks = config.ticks(pause.as_millis().try_into().unwrap_or(u64::MAX));
+        self.retries.count = self.retries.count.saturating_add(1);
     }
 
     /// Whether the window allows another chunk.
@@ -205,6 +252,7 @@ impl SnapshotSender {
 
         self.record_latency(if was_lost { self.retry_elapsed } else { self.stalled_ticks });
         self.window = ChunkWindow::Open;
+        self.retries = Retries::NONE;
         true
     }
 
@@ -231,8 +279,13 @@ impl SnapshotSender {
     }
 
     /// Records a response of any kind from the follower, such as a heartbeat response, and resets
-    /// the backoff.
+    /// the backoff for its silence.
     pub(crate) const fn on_any_response(&mut self) {
+        // A long silence explains the lack of progress, and has now ended.
+        if self.silent_ticks > self.retries.pause_ticks {
+            self.retries = Retries::NONE;
+        }
+
         self.backoff_ticks = 0;
         self.silent_ticks = 0;
     }
@@ -289,6 +342,7 @@ impl SnapshotSender {
         self.backoff_ticks =
             self.backoff_ticks.max(election_ticks).saturating_mul(2).min(backoff_max);
 
+        let limits = self.effective_limits(limits);
         match &mut self.state {
             Phase::Offer { sent } => *sent = false,
             Phase::Transfer { snapshot, stored, next } => {
@@ -305,6 +359,7 @@ impl SnapshotSender {
     pub(crate) fn retry_deadline(&self, election_ticks: u32) -> u32 {
         self.backoff_ticks
             .max(self.timeout_ticks(election_ticks))
+            .max(self.retries.pause_ticks)
             .saturating_sub(self.retry_elapsed)
     }
 
@@ -360,6 +415,8 @@ impl Core {
     pub(crate) fn send_chunk(&mut self, to: MemberId, sender: &mut SnapshotSender) -> bool {
         let limits = self.chunk_limits(to.node);
         let Some(chunk) = sender.next_chunk(limits) else { return false };
+        sender.on_sent(&self.config, self.timeout_with(to.node));
+
         let ChunkRange { snapshot, offset, bytes_max } = chunk;
         let term = self.term;
         self.out.send.push(Outbound::Snapshot { to, term, snapshot, offset, bytes_max });
