@@ -72,6 +72,9 @@ pub use keys::{RingError, Secret, SecretId};
 pub use mutation::{Mutation, on as mutation_is_on, with as with_mutation};
 #[doc(hidden)]
 pub use network::cloning::clone_listener;
+#[cfg(not(madsim))]
+#[doc(hidden)]
+pub use network::lookup::lookup;
 pub use network::{Accept, BoxFuture, Listener, Network, RelayedFrame, Stream, Tcp};
 pub use non_member::{
     Caller, NON_MEMBER_REQUEST_BYTES_MAX, NON_MEMBER_RESPONSE_BYTES_MAX, NonMemberError,

@@ -3,6 +3,8 @@
 
 pub(crate) mod cloning;
 #[cfg(not(madsim))]
+pub(crate) mod lookup;
+#[cfg(not(madsim))]
 mod race;
 
 use crate::listen::bind;
@@ -172,8 +174,7 @@ impl Tcp {
 
 #[cfg(not(madsim))]
 async fn connect(address: &str, failures: u64) -> io::Result<TcpStream> {
-    let addresses = tokio::net::lookup_host(address).await?;
-    connect_to(addresses.collect(), failures).await
+    connect_to(lookup::lookup(address).await?, failures).await
 }
 
 /// Connects to whichever of `addresses` accepts first. Some addresses may be unreachable, such as

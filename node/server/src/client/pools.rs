@@ -119,7 +119,8 @@ impl tower::Service<dns::Name> for Resolver {
     fn call(&mut self, name: dns::Name) -> Self::Future {
         let Self { names, position } = self.clone();
         Box::pin(async move {
-            let list = dns::GaiResolver::new().call(name.clone()).await?.collect();
+            // The connector replaces the port.
+            let list = holm_transport::lookup(&format!("{name}:0")).await?;
             Ok(names.update(name.as_str(), list, position).into_iter())
         })
     }
