@@ -23,9 +23,9 @@ pub(crate) mod queue;
 pub(crate) mod receive;
 pub(crate) mod scheduler;
 
-use crate::config::Dial;
+use crate::config::{Dial, Timing};
 use crate::link::connection::{CloseReason, Connection, Dialler, Mode, run};
-use crate::link::dial::{Backoff, DialError, Dials};
+use crate::link::dial::{DialError, Dials, RedialDelay};
 use crate::path::PathKind;
 use crate::peer::{PeerHandle, ProcessId};
 use crate::relay::update_route;
@@ -50,7 +50,7 @@ pub(crate) async fn run_link(
     mut accepted: mpsc::Receiver<Connection>,
 ) {
     // Seed the redial jitter differently for each peer and each run of this process.
-    let backoff = Backoff::new(shared.start_id ^ peer.node.0.rotate_left(32));
+    let backoff = RedialDelay::new(shared.start_id ^ peer.node.0.rotate_left(32));
     let mut link = Link {
         dials: Dials::new(Arc::clone(&shared), Arc::clone(&peer)),
         shared,
@@ -92,7 +92,7 @@ struct Link {
     peer_process: Option<ProcessId>,
     /// The peer's recent starts, for detecting two processes that run as the same member.
     start_history: StartHistory,
-    backoff: Backoff,
+    backoff: RedialDelay,
 }
 
 /// A connection in use, with the future that reads and writes it.
@@ -121,6 +121,7 @@ enum LinkEvent {
     Drained,
     Dialled(Result<Connection, DialError>),
     Redial,
+    RedialRequested,
     ReplacementTimedOut,
     AddressChanged,
     RestartRequested,
@@ -147,6 +148,7 @@ impl Link {
                 () = sleep_until_optional(replacement_deadline) => LinkEvent::ReplacementTimedOut,
                 () = self.peer.restart_requested.notified() => LinkEvent::RestartRequested,
                 () = self.peer.address_changed.notified() => LinkEvent::AddressChanged,
+                () = self.peer.redial_requested.notified() => LinkEvent::RedialRequested,
             }
         };
 
@@ -175,7 +177,7 @@ impl Link {
             LinkEvent::Ended(reason) => {
                 self.current = None;
                 self.mark_down(&reason.to_string()).await;
-                self.schedule_redial();
+                self.schedule_redial(RedialDelay::next_delay);
             }
             LinkEvent::Drained => self.draining = None,
 
@@ -185,6 +187,12 @@ impl Link {
             }
             LinkEvent::Dialled(Err(error)) => self.on_dial_failure(&error),
             LinkEvent::Redial => self.start_dialling(),
+            LinkEvent::RedialRequested => {
+                self.backoff.reset();
+                if self.redial_at.is_some() {
+                    self.start_dialling();
+                }
+            }
 
             LinkEvent::AddressChanged => {
                 self.is_address_unconfirmed = true;
@@ -204,7 +212,7 @@ impl Link {
                     "the peer closed the connection as a duplicate, but no replacement arrived",
                 )
                 .await;
-                self.schedule_redial();
+                self.schedule_redial(RedialDelay::next_delay);
             }
         }
     }
@@ -219,10 +227,12 @@ impl Link {
             self.is_address_unconfirmed = false;
         }
 
-        if self.current.is_none() || self.is_address_unconfirmed {
-            self.schedule_redial();
-        } else {
+        if self.current.is_some() && !self.is_address_unconfirmed {
             self.dials.cancel_overdue();
+        } else if error.is_refusal() {
+            self.schedule_redial(RedialDelay::delay_after_refusal);
+        } else {
+            self.schedule_redial(RedialDelay::next_delay);
         }
     }
 
@@ -364,8 +374,8 @@ impl Link {
         // address.
         let address = self.shared.next_dial_address(&self.peer);
         self.peer.record_dial_failure(error.to_string());
-        if let DialError::Refused(error) = &error {
-            self.peer.record_failed_handshake(error);
+        if let DialError::Refused(error) | DialError::NoOpening(error) = &error {
+            self.peer.record_failed_handshake(error, &format!("a connection to {address}"));
             self.shared.record_refusal(&address, error.reason, &error.detail);
         }
 
@@ -375,12 +385,12 @@ impl Link {
         }
     }
 
-    /// Schedules the next dial after the backoff delay, unless this member does not dial the peer
+    /// Schedules the next dial after a `delay`, unless this member does not dial the peer
     /// or a dial is in progress.
-    fn schedule_redial(&mut self) {
+    fn schedule_redial(&mut self, delay: fn(&mut RedialDelay, &Timing) -> Duration) {
         if self.peer.config().dial == Dial::Dial && !self.dials.is_dialling() {
             let timing = self.dials.backoff_timing();
-            self.redial_at = Some(Instant::now() + self.backoff.next_delay(&timing));
+            self.redial_at = Some(Instant::now() + delay(&mut self.backoff, &timing));
         }
     }
 

@@ -56,6 +56,11 @@ pub trait Network: fmt::Debug + Send + Sync {
         false
     }
 
+    /// Returns the URL of the proxy through which `address` is dialled, for error messages.
+    fn proxy_for(&self, _address: &str) -> Option<String> {
+        None
+    }
+
     /// Receives the addresses of the members on this member's island, before any of them is dialled
     /// and whenever they may have changed. A [`Proxy`](crate::Proxy) is bypassed for these
     /// addresses. The default implementation ignores them.

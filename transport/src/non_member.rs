@@ -8,14 +8,15 @@
 use crate::config::{Security, TIMEOUT_FACTOR_MAX, Timing};
 use crate::epoch::Epoch;
 use crate::keys::PublicKey;
-use crate::link::dial::DialError;
+use crate::link::dial::{DialError, proxy_hint};
 use crate::link::handshake::FrameStream;
 use crate::network::{Network, Stream};
+use crate::proxy::is_refusal;
 use crate::secure::handshake::{Channel, Credentials, Initiator, Introduction};
 use crate::secure::primitives::SecureRng;
 use crate::status::{HandshakeError, RefusalReason};
 use crate::wire::frame::{Frame, FrameKind};
-use crate::wire::hello::{Hello, LinkSecurity, Opening};
+use crate::wire::hello::{Hello, LinkSecurity};
 use bytes::Bytes;
 use holm_raft_core::{MemberId, NodeId};
 use tokio::sync::oneshot;
@@ -79,6 +80,8 @@ pub struct NonMemberError {
     pub address: String,
     /// A description of the failure.
     pub why: String,
+    /// Whether the member or a proxy has refused the connection, so that a quick retry is futile.
+    pub is_refusal: bool,
 }
 
 /// Sends `request` to the member that listens at `address`, without being a member, and returns the
@@ -97,33 +100,34 @@ pub async fn request_as_non_member(
     timing: Timing,
 ) -> Result<NonMemberResponse, NonMemberError> {
     let request_error =
-        |message: String| NonMemberError { address: address.to_owned(), why: message };
+        |why, is_refusal| NonMemberError { address: address.to_owned(), why, is_refusal };
 
     let limit = timing.connect_timeout;
-    let timed_result = timeout(limit, network.dial(address)).await;
-    let stream = match timed_result {
-        Err(_) => return Err(request_error(format!("connecting timed out after {limit:?}"))),
-        Ok(Err(error)) => return Err(request_error(error.to_string())),
-        Ok(Ok(stream)) => stream,
-    };
+    let stream = timeout(limit, network.dial(address))
+        .await
+        .map_err(|_| request_error(format!("connecting timed out after {limit:?}"), false))?
+        .map_err(|error| request_error(error.to_string(), is_refusal(&error)))?;
 
     let limit = timing.hello_timeout.saturating_mul(TIMEOUT_FACTOR_MAX);
-    match timeout(limit, exchange(stream, &caller, request)).await {
-        Err(_) => Err(request_error(format!("the request timed out after {limit:?}"))),
-        // `Silent` means that the connection closed or failed. A member refuses a wrong cluster
-        // name or secret in that way, without giving a reason.
-        Ok(Err(DialError::Refused(error))) if error.reason == RefusalReason::Silent => {
-            let cluster = &caller.cluster;
-            Err(request_error(format!(
-                "{}; is it a member of cluster {cluster:?}, with the same secret? See that \
-                 member's log for the reason",
-                error.detail
-            )))
-        }
-        Ok(Err(DialError::Refused(error))) => Err(request_error(error.detail)),
-        Ok(Err(error)) => Err(request_error(error.to_string())),
-        Ok(Ok(response)) => Ok(response),
-    }
+    let Ok(result) = timeout(limit, exchange(stream, &caller, request)).await else {
+        let why = format!("the request timed out after {limit:?}{}", proxy_hint(network, address));
+        return Err(request_error(why, false));
+    };
+
+    result.map_err(|error| {
+        let why = match &error {
+            // `Silent` means that the connection closed or failed. A member refuses a wrong cluster
+            // name or secret in that way, without giving a reason.
+            DialError::Refused(error) if error.reason == RefusalReason::Silent => format!(
+                "{error}; is it a member of cluster {:?}, with the same secret? See that member's \
+                 log for the reason",
+                caller.cluster
+            ),
+            DialError::Refused(error) => error.to_string(),
+            other => other.to_string(),
+        };
+        request_error(why, error.is_refusal())
+    })
 }
 
 /// Runs the handshake on `stream` as a non-member, sends `request`, and receives the response.
@@ -157,8 +161,7 @@ async fn handshake(
     caller: &Caller,
 ) -> Result<(MemberId, Option<PublicKey>), DialError> {
     let Caller { cluster, me, security, .. } = caller;
-    let Frame { header, body } = frames.receive().await?;
-    let opening = Opening::decode(&body)?;
+    let (acceptor, opening) = frames.receive_opening().await?;
 
     match (security, opening.security) {
         (Security::Insecure, LinkSecurity::Insecure) => {
@@ -171,7 +174,7 @@ async fn handshake(
             frames.send(ANY_MEMBER, FrameKind::Hello, |out| hello.encode(out)).await?;
 
             // An insecure acceptor does not send its incarnation, so use the default.
-            Ok((MemberId { node: header.source, ..MemberId::default() }, None))
+            Ok((MemberId { node: acceptor, ..MemberId::default() }, None))
         }
         (Security::Sealed { pair, ring }, LinkSecurity::Encrypted) => {
             let credentials = Credentials {

@@ -15,7 +15,7 @@ use crate::transport::Inbound;
 use crate::wire::frame::FrameKind;
 use holm_raft_core::limit::{self, Limit};
 use holm_raft_core::probe::{self, Probe};
-use holm_raft_core::{MemberId, NodeId, bug};
+use holm_raft_core::{Backoff, MemberId, NodeId, bug};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::sync::mpsc::error::TrySendError;
@@ -71,6 +71,8 @@ pub(crate) struct PeerHandle {
     pub(crate) address_changed: Notify,
     /// Tells the peer's link task to close its connections, and to dial again.
     pub(crate) restart_requested: Notify,
+    /// Tells the peer's link task that the reason for a refusal may have ended.
+    pub(crate) redial_requested: Notify,
 }
 
 /// The current routes to a peer.
@@ -108,29 +110,15 @@ struct Stats {
     dropped: Counts<DropReason>,
     dials_failed: u64,
     duplicates: u64,
-    last_error: Option<PeerError>,
+    last_error: Option<String>,
     /// The latest refusal of a handshake, with its time. A failed dial would hide it as last error.
     refusal: Option<(Instant, HandshakeError)>,
+    /// The latest sign that two processes run as the peer, with its time.
+    clone_error: Option<(Instant, String)>,
 }
 
-/// The time for which a refusal explains a missing link. A refused peer dials again far sooner.
-const REFUSAL_LIFETIME: Duration = Duration::from_secs(10);
-
-/// The kind of a peer's last error, with its message.
-#[derive(Debug)]
-enum PeerError {
-    /// A connection or a connection attempt has failed.
-    Connection(String),
-    /// Two processes run as the peer.
-    Clone(String),
-}
-
-impl PeerError {
-    fn message(&self) -> String {
-        let (Self::Connection(message) | Self::Clone(message)) = self;
-        message.clone()
-    }
-}
+/// The time by which a refusal outlasts the pause after which the refused process dials again.
+const REFUSAL_MARGIN: Duration = Duration::from_secs(10);
 
 impl PeerHandle {
     /// Returns the handle, and the receiver from which the peer's link task takes accepted
@@ -154,6 +142,7 @@ impl PeerHandle {
             duplicates: 0,
             last_error: None,
             refusal: None,
+            clone_error: None,
         };
 
         let peer = Self {
@@ -173,6 +162,7 @@ impl PeerHandle {
             accepted,
             address_changed: Notify::new(),
             restart_requested: Notify::new(),
+            redial_requested: Notify::new(),
         };
         (peer, receiver)
     }
@@ -493,7 +483,7 @@ impl PeerHandle {
     pub(crate) fn record_dial_failure(&self, reason: String) {
         let mut stats = self.stats();
         stats.dials_failed += 1;
-        stats.last_error = Some(PeerError::Connection(reason));
+        stats.last_error = Some(reason);
     }
 
     pub(crate) fn dials_failed(&self) -> u64 {
@@ -502,39 +492,47 @@ impl PeerHandle {
 
     /// Records `message` as the peer's last error in its status.
     pub(crate) fn set_last_error(&self, message: String) {
-        self.stats().last_error = Some(PeerError::Connection(message));
+        self.stats().last_error = Some(message);
     }
 
-    /// Records as the last error that two processes run as the peer.
+    /// Records that two processes run as the peer.
     pub(crate) fn set_clone_error(&self, message: String) {
-        self.stats().last_error = Some(PeerError::Clone(message));
+        self.stats().clone_error = Some((Instant::now(), message.clone()));
+        self.set_last_error(message);
     }
 
-    /// Returns the last error if it says that two processes run as the peer.
+    /// Returns the error that says that two processes run as the peer, if they still may.
     pub(crate) fn clone_error(&self) -> Option<String> {
-        match self.stats().last_error.as_ref()? {
-            PeerError::Clone(message) => Some(message.clone()),
-            PeerError::Connection(_) => None,
-        }
+        let (refused_at, message) = self.stats().clone_error.clone()?;
+        self.is_recent(refused_at).then_some(message)
     }
 
-    /// Remembers a failed handshake if its cause is a setting, and so needs an operator.
-    pub(crate) fn record_failed_handshake(&self, error: &HandshakeError) {
+    /// Remembers a failed handshake if its cause is a setting, and so needs an operator. The other
+    /// end has not proved to be the peer, so the message names the `connection`.
+    pub(crate) fn record_failed_handshake(&self, error: &HandshakeError, connection: &str) {
         use RefusalReason::{Cluster, Destination, Epoch, Key, Secret, Security};
         if matches!(error.reason, Cluster | Destination | Epoch | Key | Secret | Security) {
-            self.stats().refusal = Some((Instant::now(), error.clone()));
+            let detail = format!("{connection} was refused: {error}");
+            self.stats().refusal =
+                Some((Instant::now(), HandshakeError::new(error.reason, detail)));
         }
     }
 
-    /// Returns the refusal that explains why the peer is unreachable, if there is one.
+    /// Returns the refusal that may explain why the peer is unreachable, if there is one.
     pub(crate) fn recent_refusal(&self) -> Option<(RefusalReason, String)> {
         let stats = self.stats();
         let (refused_at, error) = stats.refusal.as_ref()?;
 
         // Anyone can claim an id, so a refusal says nothing about a peer that was connected then.
         let was_unreachable = stats.reached == Reachability::Not && stats.since <= *refused_at;
-        (was_unreachable && refused_at.elapsed() < REFUSAL_LIFETIME)
+        (was_unreachable && self.is_recent(*refused_at))
             .then(|| (error.reason, error.detail.clone()))
+    }
+
+    /// Returns whether a process that was refused at this time may still be pausing. It can have
+    /// been refused ever since this member started.
+    fn is_recent(&self, refused_at: Instant) -> bool {
+        refused_at.elapsed() < Backoff::pause_after(refused_at - self.started_at) + REFUSAL_MARGIN
     }
 
     /// Returns a snapshot of the peer's connection state and counters.
@@ -552,7 +550,7 @@ impl PeerHandle {
             lost: stats.dropped.by_reason(),
             dials_failed: stats.dials_failed,
             duplicates: stats.duplicates,
-            last_error: stats.last_error.as_ref().map(PeerError::message),
+            last_error: stats.last_error.clone(),
         }
     }
 

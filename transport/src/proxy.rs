@@ -31,6 +31,8 @@ const LOGIN_BACKOFF_MIN: Duration = Duration::from_secs(10);
 const LOGIN_BACKOFF_MAX: Duration = Duration::from_mins(15);
 /// The time for which a retry excludes other dials. A retry to an unreachable member may hang.
 const LOGIN_RETRY_TIMEOUT: Duration = Duration::from_secs(5);
+/// The reply of a SOCKS5 proxy whose rules forbid a connection (RFC 1928, section 6).
+const SOCKS_NOT_ALLOWED: u8 = 2;
 /// The maximum length of a user name or a password for an HTTP proxy.
 const HTTP_LOGIN_BYTES_MAX: usize = 8_192;
 /// The same for a SOCKS5 proxy, whose length fields have one byte.
@@ -107,6 +109,16 @@ enum TunnelError {
     SocksMethod,
     #[error("rejected the user name or the password (SOCKS status {0}); check the credentials")]
     SocksLogin(u8),
+}
+
+/// The error of a dial that the proxy's rules forbid.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+struct Refusal(String);
+
+/// Returns whether a dial has failed because a proxy's rules forbid it.
+pub(crate) fn is_refusal(error: &io::Error) -> bool {
+    error.get_ref().is_some_and(|cause| cause.is::<Refusal>())
 }
 
 impl Proxy {
@@ -278,7 +290,12 @@ impl ProxiedNetwork {
             Err(_) => {}
         }
 
-        result.map_err(|error| io::Error::other(describe(&error)))
+        result.map_err(|error| match error {
+            TunnelError::HttpStatus(403 | 405) | TunnelError::SocksReply(SOCKS_NOT_ALLOWED) => {
+                io::Error::other(Refusal(describe(&error)))
+            }
+            _ => io::Error::other(describe(&error)),
+        })
     }
 
     /// Fails with the last authentication error, without dialling, until its backoff has passed.
@@ -301,15 +318,19 @@ impl Network for ProxiedNetwork {
         self.inner.accepts_wildcard_host()
     }
 
+    fn proxy_for(&self, address: &str) -> Option<String> {
+        let mut is_local =
+            self.island.lock().unwrap_or_else(PoisonError::into_inner).contains(address);
+        bug!(IslandUsesProxy => is_local = false);
+        (!is_local && self.proxy.applies_to(address)).then(|| self.proxy.to_string())
+    }
+
     fn dial(&self, address: &str) -> BoxFuture<'_, Stream> {
         self.dial_again(address, 0)
     }
 
     fn dial_again(&self, address: &str, failures: u64) -> BoxFuture<'_, Stream> {
-        let mut is_local =
-            self.island.lock().unwrap_or_else(PoisonError::into_inner).contains(address);
-        bug!(IslandUsesProxy => is_local = false);
-        if is_local || !self.proxy.applies_to(address) {
+        if self.proxy_for(address).is_none() {
             return self.inner.dial_again(address, failures);
         }
 

@@ -180,12 +180,26 @@ impl Transport {
 
     /// Replaces the secrets for new handshakes. This member initiates handshakes with the ring's
     /// first secret and accepts any secret in the ring. Existing links and sessions are not
-    /// affected.
+    /// affected, and peers without a link are dialled at once.
     ///
     /// # Errors
     /// [`Error::Insecure`] if links are not encrypted.
     pub fn set_key_ring(&self, ring: KeyRing) -> Result<(), Error> {
-        if self.shared.set_key_ring(ring) { Ok(()) } else { Err(Error::Insecure) }
+        if !self.shared.set_key_ring(ring) {
+            return Err(Error::Insecure);
+        }
+
+        for peer in self.shared.peers() {
+            peer.redial_requested.notify_one();
+        }
+        Ok(())
+    }
+
+    /// Ends the pause before the next dial of `node`, which now accepts this member.
+    pub fn redial(&self, node: NodeId) {
+        if let Some(peer) = self.shared.peer(node) {
+            peer.redial_requested.notify_one();
+        }
     }
 
     /// Changes the epoch for new handshakes. Existing links and sessions are not affected.
@@ -292,7 +306,7 @@ impl Transport {
         self.shared.clone_counts()
     }
 
-    /// Returns the last error of the peer `node`, if that error is the detection of two processes.
+    /// Returns the error that says that two processes run as the peer `node`, if they still may.
     #[doc(hidden)]
     #[must_use]
     pub fn clone_error(&self, node: NodeId) -> Option<String> {

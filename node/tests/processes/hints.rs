@@ -33,6 +33,7 @@ const REPLACE_2: Step<&[Action]> = (EmptyStorage, "run `holm members replace 2`"
 const REPLACE_3: Step<&[Action]> = (EmptyStorage, "run `holm members replace 3`", &[Replace(3)]);
 const START_3: Step<&[Action]> = (Unreachable, "start it", &[Start(3)]);
 const MOVE_3_ASIDE: &str = "move its data_dir aside, start it, and run `holm members replace 3`";
+const FIX_REFUSAL: &str = "if it runs, correct the cause of the refusal";
 const SAME_SECRETS: &str = "give all members the same secrets file, and send them SIGHUP";
 
 #[rustfmt::skip]
@@ -78,11 +79,11 @@ const CASES: &[Case] = &[
         (RunsTwice, "stop one of the two processes permanently", &[StopCopy]),
     ]),
     Case::Virtual(cause!(other_cluster_name), &[
-        (Refused, "check the cluster name", &[Start(3)]),
+        (Unreachable, FIX_REFUSAL, &[Start(3)]),
     ]),
-    Case::Virtual(cause!(other_secret), &[(SecretMismatch, SAME_SECRETS, &[CopySecrets])]),
+    Case::Virtual(cause!(other_secret), &[(Unreachable, FIX_REFUSAL, &[CopySecrets])]),
     Case::Virtual(cause!(unshared_new_secret), &[(SecretMismatch, SAME_SECRETS, &[CopySecrets])]),
-    Case::Virtual(cause!(other_secret_at_endpoint), &[(NoRoute, SAME_SECRETS, &[CopySecrets])]),
+    Case::Virtual(cause!(other_secret_at_endpoint), &[(NoRoute, "add that secret", &[CopySecrets])]),
     Case::Virtual(cause!(isolated), &[(NoRoute, "check the network and the firewall", &[Heal])]),
     Case::Virtual(cause!(isolated), &[(NotFollowing, "its route to the leader", &[Heal])]),
     Case::Virtual(cause!(link_cut), &[(LinkDown, "check the addresses and the firewall", &[Heal])]),
@@ -133,6 +134,7 @@ const WITHOUT_CASE: &[(ProblemCode, &str)] = &[
     (CommitStalled, "names no remedy; a failed disk is reported as `quorum_failed`"),
     (DiskSlow, "has the hint of `disk_stalled`, whose remedy lies outside Holm"),
     (StateMachine, "the remedy lies in the application"),
+    (Refused, "the remedy is another build; see `library::upgrades`"),
     (UpgradeHeldBack, "the remedy is a new build of the application; see `library::upgrades`"),
     (DeliveryStalled, "the remedy lies in the application's receiver"),
 ];

@@ -1,16 +1,17 @@
-//! Outgoing connections: [`Dials`] connects to a peer and runs the handshake, and [`Backoff`]
+//! Outgoing connections: [`Dials`] connects to a peer and runs the handshake, and [`RedialDelay`]
 //! computes the delay before the next attempt.
 
 use crate::config::Timing;
 use crate::link::connection::Connection;
 use crate::link::handshake::dial_handshake;
 use crate::link::{Pinned, sleep_until_optional};
-use crate::network::Stream;
+use crate::network::{Network, Stream};
 use crate::peer::PeerHandle;
+use crate::proxy::is_refusal;
 use crate::shared::Shared;
 use crate::status::HandshakeError;
-use holm_raft_core::bug;
 use holm_raft_core::probe::{self, Periodic, Probe};
+use holm_raft_core::{Backoff, bug};
 use std::future::poll_fn;
 use std::sync::Arc;
 use std::task::Poll;
@@ -50,12 +51,34 @@ pub(crate) enum DialError {
     Connect { address: String, error: std::io::Error },
     #[error("resolving and connecting to {address} took longer than {limit:?}")]
     ConnectTimeout { address: String, limit: Duration },
-    #[error("{address} did not respond within {limit:?}")]
-    Timeout { address: String, limit: Duration },
+    #[error("{address} did not respond within {limit:?}{proxy_hint}")]
+    Timeout { address: String, limit: Duration, proxy_hint: String },
+    /// A proxy or a port forwarder accepts connections even if the peer is down.
+    #[error("{0}")]
+    NoOpening(HandshakeError),
     #[error("{}; if this persists, see the peer's log for the reason", .0.detail)]
     Refused(#[from] HandshakeError),
     #[error("the peer closed the connection as a duplicate")]
     Duplicate,
+}
+
+impl DialError {
+    /// Returns whether the peer or a proxy has refused the connection, which usually lasts until an
+    /// operator acts.
+    pub(crate) fn is_refusal(&self) -> bool {
+        match self {
+            Self::Refused(_) => true,
+            Self::Connect { error, .. } => is_refusal(error),
+            _ => false,
+        }
+    }
+}
+
+/// Returns the end of a message that says that `address` has accepted a connection but was silent.
+/// A proxy that inspects TLS waits for the dialler's first bytes, but the acceptor sends first.
+pub(crate) fn proxy_hint(network: &dyn Network, address: &str) -> String {
+    let Some(proxy) = network.proxy_for(address) else { return String::new() };
+    format!(" through the proxy {proxy}; if the proxy inspects TLS, exempt the members from that")
 }
 
 impl Dials {
@@ -178,7 +201,10 @@ impl Dials {
 
         let handshake = Box::pin(async move {
             let result = timeout(limit, dial_handshake(&shared, stream, node)).await;
-            result.map_err(|_| DialError::Timeout { address, limit })?
+            result.map_err(|_| {
+                let proxy_hint = proxy_hint(&*shared.network, &address);
+                DialError::Timeout { address, limit, proxy_hint }
+            })?
         });
         self.handshake = Some((Instant::now(), handshake));
     }
@@ -191,7 +217,7 @@ impl Dials {
 
         let time_used = match result {
             Err(DialError::Timeout { limit, .. }) => *limit,
-            Err(DialError::Refused(_)) => {
+            Err(DialError::Refused(_) | DialError::NoOpening(_)) => {
                 self.refused_after = duration;
                 return;
             }
@@ -222,15 +248,18 @@ async fn next_finished(attempts: &mut Vec<Attempt>) -> (Attempt, Result<Stream, 
 /// The delay's upper bound starts at `backoff_min` and doubles with each failure, up to
 /// `backoff_max`. The delay is random between half the bound and the bound, so that members that
 /// were disconnected at the same time do not redial in lockstep.
+///
+/// A refused dial costs a whole handshake, so the delay after a refusal keeps growing.
 #[derive(Debug)]
-pub(crate) struct Backoff {
+pub(crate) struct RedialDelay {
     random: u64,
     failures: u32,
+    refusals: Backoff,
 }
 
-impl Backoff {
+impl RedialDelay {
     pub(crate) fn new(seed: u64) -> Self {
-        Self { random: seed, failures: 0 }
+        Self { random: seed, failures: 0, refusals: Backoff::NEW }
     }
 
     /// Returns the number of failed attempts since the last success.
@@ -241,6 +270,7 @@ impl Backoff {
     /// Resets the delay after a successful attempt.
     pub(crate) fn reset(&mut self) {
         self.failures = 0;
+        self.refusals = Backoff::NEW;
     }
 
     /// Records a failed attempt or a lost link, and returns the delay before the next attempt.
@@ -253,6 +283,12 @@ impl Backoff {
 
         // The jitter keeps members that were disconnected together from redialling in lockstep.
         ceiling / 2 + (ceiling / 2).mul_f64(self.random_fraction())
+    }
+
+    /// Like [`next_delay`](Self::next_delay), for a refused attempt.
+    pub(crate) fn delay_after_refusal(&mut self, timing: &Timing) -> Duration {
+        let usual = self.next_delay(timing);
+        self.refusals.next_pause(usual)
     }
 
     /// Returns the next pseudorandom number in `[0, 1)`.
@@ -275,7 +311,7 @@ mod tests {
     #[test]
     fn backoff_doubles_to_max_and_resets() {
         let timing = Timing::default();
-        let mut backoff = Backoff::new(7);
+        let mut backoff = RedialDelay::new(7);
         let ceilings = [20, 40, 80, 160, 320, 640, 1000, 1000];
         for ceiling in ceilings.map(Duration::from_millis) {
             let delay = backoff.next_delay(&timing);
@@ -291,7 +327,7 @@ mod tests {
     #[test]
     fn backoff_is_deterministic_per_seed() {
         let delays = |seed| {
-            let mut backoff = Backoff::new(seed);
+            let mut backoff = RedialDelay::new(seed);
             [(); 8].map(|()| backoff.next_delay(&Timing::default()))
         };
         assert_eq!(delays(1), delays(1));

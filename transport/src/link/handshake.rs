@@ -57,6 +57,7 @@ pub(crate) async fn accept_handshake(
     shared: &Shared,
     stream: Stream,
 ) -> Result<Option<Connection>, HandshakeError> {
+    let connection = format!("a connection from {} under its id", stream.from);
     let mut handshake = Handshake::new(shared, stream);
     let security =
         if shared.is_encrypted() { LinkSecurity::Encrypted } else { LinkSecurity::Insecure };
@@ -85,7 +86,7 @@ pub(crate) async fn accept_handshake(
         && header.destination != ANY_MEMBER
         && let Some(peer) = shared.peer(header.source)
     {
-        peer.record_failed_handshake(error);
+        peer.record_failed_handshake(error, &connection);
     }
     result
 }
@@ -101,8 +102,7 @@ pub(crate) async fn dial_handshake(
 
     // The acceptor's first frame, the opening, states whether its links are encrypted. This member
     // has credentials only if its own links are encrypted.
-    let Frame { header, body } = handshake.frames.receive().await?;
-    let opening = Opening::decode(&body)?;
+    let (acceptor, opening) = handshake.frames.receive_opening().await?;
 
     let result = match (shared.credentials(), opening.security) {
         (None, LinkSecurity::Insecure) => handshake.dial_insecure(peer).await,
@@ -120,7 +120,7 @@ pub(crate) async fn dial_handshake(
              same secrets on both, or set insecure = true on both",
         ))),
     };
-    result.map_err(|error| explain_silence(error, peer, header.source))
+    result.map_err(|error| explain_silence(error, peer, acceptor))
 }
 
 /// A member refuses a dialler without a response. Adds what the dialler of `peer` knows about the
@@ -352,6 +352,15 @@ impl FrameStream {
     /// Sets the maximum body size of the frames that are received from now on.
     pub(crate) fn set_body_limit(&mut self, body_bytes_max: usize) {
         self.decoder.set_frame_limit(body_bytes_max + OVERHEAD_BYTES_MAX);
+    }
+
+    /// Receives the acceptor's first frame, and returns it with the acceptor's id.
+    pub(crate) async fn receive_opening(&mut self) -> Result<(NodeId, Opening), DialError> {
+        let Frame { header, body } = self.receive().await.map_err(|error| match error.reason {
+            RefusalReason::Silent => DialError::NoOpening(error),
+            _ => DialError::Refused(error),
+        })?;
+        Ok((header.source, Opening::decode(&body)?))
     }
 
     /// Exchanges the three Noise messages with `peer`, starting with the initiator's `first` one.

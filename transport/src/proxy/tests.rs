@@ -205,3 +205,27 @@ fn url_is_normalized_or_rejected() {
         assert!(error.contains(expected) && !error.contains(PASSWORD), "{url}: {error}");
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn only_forbidden_target_is_a_refusal() {
+    for (url, response, expected) in [
+        ("http://p", &b"HTTP/1.1 403 Forbidden\r\n\r\n"[..], true),
+        ("http://p", b"HTTP/1.1 503 Unavailable\r\n\r\n", false),
+        ("socks5://p", b"\x05\0\x05\x02", true),
+        ("socks5://p", b"\x05\0\x05\x05", false),
+    ] {
+        let inner = Scripted { response: response.to_vec().into(), ..Scripted::default() };
+        let network = Proxy::new(url).unwrap().wrap(Arc::new(inner));
+        let error = network.dial("hub:7600").await.unwrap_err();
+        assert_eq!(is_refusal(&error), expected, "{error}");
+    }
+}
+
+#[test]
+fn silence_is_blamed_on_proxy_only_if_it_is_used() {
+    let proxy = Proxy::new("http://me:sesame@p:1").unwrap().no_proxy("near").unwrap();
+    let network = proxy.wrap(Arc::new(Scripted::default()));
+    let hint = |address| crate::link::dial::proxy_hint(&*network, address);
+    assert!(hint("far:1").starts_with(" through the proxy http://p:1;"));
+    assert_eq!(hint("near:1"), "");
+}

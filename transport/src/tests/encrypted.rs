@@ -38,6 +38,32 @@ async fn members_with_secret_and_keys_connect() {
     assert!(one.peer(2).lost.is_empty() && two.peer(1).lost.is_empty());
 }
 
+/// Returns the number of failed dials in the minute that follows five others.
+async fn dials_in_sixth_minute(one: &Endpoint) -> u64 {
+    tokio::time::sleep(Duration::from_mins(5)).await;
+    let before = one.peer(2).dials_failed;
+    tokio::time::sleep(Duration::from_mins(1)).await;
+    one.peer(2).dials_failed - before
+}
+
+#[tokio::test(start_paused = true)]
+async fn refused_dialler_slows_down_to_once_a_minute() {
+    let (_two, address) = listening(&[1]).await;
+    let other_secret = dialling(&address, &[2]);
+    let stranger = encrypted_config(member(3), None, vec![dialled_peer(2, &address)]);
+    for config in [other_secret, stranger] {
+        assert_eq!(dials_in_sixth_minute(&Endpoint::start(config)).await, 1);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn forwarder_to_stopped_peer_is_no_refusal() {
+    let (mut listener, address) = bind_port().await;
+    tokio::spawn(async move { while listener.accept().await.is_ok() {} });
+    let one = Endpoint::start(dialling(&address, &[1]));
+    assert!(dials_in_sixth_minute(&one).await >= 60);
+}
+
 #[tokio::test(start_paused = true)]
 async fn new_key_closes_connection() {
     let (two, address) = listening(&[1]).await;

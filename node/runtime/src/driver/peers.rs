@@ -6,6 +6,7 @@ pub(crate) mod link_monitor;
 pub(crate) mod negotiation;
 pub(crate) mod overview_schedule;
 pub(crate) mod overviews;
+pub(crate) mod queries;
 pub(crate) mod removal_check;
 pub(crate) mod split_detector;
 pub(crate) mod witness;
@@ -63,7 +64,7 @@ impl Peers {
 
     pub(crate) fn on_connect(&mut self, cx: &mut Context, peer: NodeId) {
         negotiation::on_connect(cx, peer);
-        self.access.send_confirmed_configuration(cx, |node| node == peer);
+        self.access.on_connect(cx, peer);
         self.overviews.on_connect(cx, peer);
         self.split.on_connect(cx, peer);
     }

@@ -30,7 +30,7 @@ use crate::messages::join_protocol::{
 };
 use crate::storage::joined;
 use crate::storage::open::{OpenError, durable_state, open_or_create};
-use holm_raft_core::{MemberId, bug};
+use holm_raft_core::{Backoff, MemberId, bug};
 use holm_state::extension::Extension;
 use holm_transport::{self as transport, KeyPair, Timing};
 use std::collections::BTreeSet;
@@ -47,7 +47,7 @@ const RESERVATION_PURPOSE: &str = "holm: invited";
 /// How long the cluster remembers an expired ticket, in log time. During that time, the ticket is
 /// reported as expired rather than unknown.
 const EXPIRED_RETENTION: Duration = Duration::from_secs(7 * 24 * 3600);
-/// The pause between two attempts to join.
+/// The shortest pause between two attempts to join.
 const RETRY_PAUSE: Duration = Duration::from_millis(250);
 /// The length of the member id with which the payload of a join ticket begins.
 const ID_BYTES: usize = size_of::<u64>();
@@ -410,6 +410,7 @@ async fn request_admission(
     let deadline = deadline_after(timeout);
     let mut last_error = "no address was given".to_owned();
     let mut logged_errors = BTreeSet::new();
+    let mut backoff = Backoff::NEW;
     for (attempt, address) in addresses.iter().cycle().enumerate() {
         // Fall back to older formats of the request until the member understands one.
         let round = attempt / addresses.len();
@@ -458,13 +459,24 @@ async fn request_admission(
         }
         last_error = error;
 
-        if Instant::now() + RETRY_PAUSE >= deadline {
+        if !pause_before_retry(&mut backoff, deadline).await {
             break;
         }
-        sleep(RETRY_PAUSE).await;
     }
 
     Err(JoinError::Unanswered { waited: timeout, why: last_error })
+}
+
+/// Waits before the next request. Returns `false` if that would come too late for the `deadline`.
+async fn pause_before_retry(backoff: &mut Backoff, deadline: Instant) -> bool {
+    let remaining = deadline.saturating_duration_since(Instant::now());
+    if remaining <= RETRY_PAUSE {
+        return false;
+    }
+
+    // The pauses shrink again towards the deadline, so that the last attempt comes close to it.
+    sleep(backoff.next_pause(RETRY_PAUSE).min(remaining / 2).max(RETRY_PAUSE)).await;
+    true
 }
 
 /// Decodes the response to a join request. An admission must be authenticated, unless the ticket
@@ -567,7 +579,7 @@ async fn send_request(
         transport::request_as_non_member(&*env.network, address, caller, request, timing);
     tokio::time::timeout(limit, response).await.unwrap_or_else(|_| {
         let why = format!("the request timed out after {limit:.0?}");
-        Err(transport::NonMemberError { address: address.to_owned(), why })
+        Err(transport::NonMemberError { address: address.to_owned(), why, is_refusal: false })
     })
 }
 

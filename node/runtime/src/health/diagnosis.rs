@@ -27,7 +27,7 @@ pub use survey::{Survey, authority};
 
 use crate::cluster::members::MemberRole;
 use crate::health::fault_tolerance::{FaultTolerance, ONE_SITE_ONLY};
-use crate::health::report::{ClusterReport, Counters, MemberReport};
+use crate::health::report::{ClusterReport, MemberReport};
 use crate::health::status::{MemberStatus, Role, Status};
 use crate::health::witness::{WitnessState, WitnessStatus};
 use std::collections::BTreeMap;
@@ -61,9 +61,6 @@ impl Survey {
     pub fn is_unsettled(&self) -> bool {
         let Some(cluster) = Cluster::new(self) else { return false };
 
-        // A clone is a second process on a copy of a member's storage. Its refused connections are
-        // counted since startup, so only a rising count shows that it still runs.
-        let has_seen_clone = |status: &&Status| Counters::of(status).clone_refusals > 0;
         // A new leader has not announced the witness's state yet.
         let awaits_witness = cluster.latest.leader.is_some()
             && cluster.witness().is_some_and(|witness| witness.state == WitnessState::Unknown);
@@ -71,7 +68,6 @@ impl Survey {
         cluster.find_problems().iter().any(|problem| problem.severity == Severity::Transient)
             || awaits_witness
             || cluster.awaits_commit()
-            || (cluster.statuses.values().any(has_seen_clone) && cluster.find_clone().is_none())
     }
 }
 
@@ -128,7 +124,10 @@ impl<'a> Cluster<'a> {
         problems.extend(self.find_access_problems());
 
         for member in &self.latest.members {
-            problems.extend(self.find_refusal(member.node).or_else(|| self.find_absence(member)));
+            problems
+                .extend(self.find_refusal(member.node).or_else(|| self.find_silence(member.node)));
+            problems.extend(self.find_absence(member));
+            problems.extend(self.find_clone(member.node));
         }
         for status in self.statuses.values().filter(|status| !self.is_in_other_cluster(status)) {
             problems.extend(self.find_own_problems(status));
@@ -149,7 +148,6 @@ impl<'a> Cluster<'a> {
         problems.extend(self.find_distant_leader());
         problems.extend(self.find_missing_routes());
         problems.extend(self.find_broken_links());
-        problems.extend(self.find_clone());
         problems.extend(self.find_secret_mismatch());
         problems.extend(self.find_foreign_endpoints());
         problems

@@ -93,6 +93,23 @@ async fn wiped_sole_founder_remembers_cluster_until_explicit_bootstrap() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn wiped_sole_founder_hears_cluster_that_it_has_long_refused() {
+    let mut cluster = start().await;
+    cluster.stop([1]).await;
+    cluster.wipe(1);
+
+    // A member that only waits to be added records no call.
+    let mut config = cluster.config(1);
+    config.topology.members.retain(|member| member.id == 1);
+    let builder = Node::builder(config).environment(cluster.env(1));
+    let waiting = builder.open(Counter::default()).await.unwrap();
+    sleep(Duration::from_mins(3)).await;
+    waiting.shutdown().await;
+
+    expect_refusal(open_sole_founder(&cluster, Start::Join).await).await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn sole_founder_listens_outside_request_timeouts() {
     const SHORT: Duration = Duration::from_secs(1);
     let cluster = Cluster::<Counter>::new(1);

@@ -33,6 +33,7 @@ mod metrics;
 mod new_epoch;
 mod poison_entry;
 mod quorum;
+mod refusals;
 mod relays;
 mod repair;
 mod replay;

@@ -55,7 +55,12 @@ impl Schedule {
 
     /// Names the first tick that is at least `delay_ms` after the latest one as a deadline.
     pub(crate) fn wake_after(&self, delay_ms: u64) {
-        self.wake_at(self.ticks.saturating_add(delay_ms.div_ceil(self.tick_ms)));
+        self.wake_at(self.tick_after(Duration::from_millis(delay_ms)));
+    }
+
+    /// Returns the first tick that is at least `delay` after the latest one.
+    pub(crate) fn tick_after(&self, delay: Duration) -> u64 {
+        self.ticks.saturating_add(millis(delay).div_ceil(self.tick_ms))
     }
 
     /// Names a tick as a deadline.

@@ -11,7 +11,7 @@
 use holm_raft_core::{NodeId, bug};
 
 /// The time for which a member listens. A peer dials at least every 2 s: an attempt fails within
-/// 1 s, and the backoff is at most 1 s.
+/// 1 s, and the backoff is at most 1 s. If its dials were refused, `split_detector` calls as often.
 pub(super) const LISTEN_MS: u64 = 2_500;
 /// The time up to which handshakes on slow links prolong the period. Anyone can begin a handshake,
 /// so this needs a limit.

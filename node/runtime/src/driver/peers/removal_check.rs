@@ -13,31 +13,23 @@
 //! The witness is not trusted, so it forwards the query to a data member, whose response has a MAC.
 
 use super::access::{PeerAccess, removal_reason};
+use super::queries::Queries;
 use crate::cluster::member_info::epoch_of;
-use crate::config::Config;
-use crate::config::environment::Environment;
 use crate::config::stop::Stop;
 use crate::driver::context::Context;
 use crate::messages::endorsement::{Party, shared_secret};
 use crate::messages::join_protocol::{
     JoinRequest, Occupant, ResponseKey, consumer_id, decode_occupant, encode, occupant_request,
 };
-use crate::storage::links::{addresses_from_file, configured_peers, transport_security};
+use crate::storage::links::{addresses_from_file, configured_peers};
 use holm_raft_core::{Index, MemberId, NodeId};
-use holm_transport::{
-    Caller, Dial, Epoch, NonMemberError, NonMemberResponse, Peer, Reachability, Timing,
-    request_as_non_member,
-};
+use holm_transport::{Dial, Epoch, NonMemberResponse, Peer, Reachability, Timing};
 use std::collections::BTreeSet;
-use std::sync::Arc;
-use tokio::sync::oneshot;
 
 /// The number of ticks without a leader after which the member starts to query its peers.
 const LEADERLESS_TICKS: u64 = 200;
 /// The minimum number of ticks between two queries.
-const PAUSE_TICKS: u64 = 100;
-/// The size of the random seed of a handshake.
-const SEED_BYTES: usize = 32;
+const PAUSE_TICKS: u32 = 100;
 
 /// The state of the queries that detect whether this member was removed.
 #[derive(Default)]
@@ -50,7 +42,7 @@ pub(crate) struct RemovalCheck {
     rounds: u32,
     /// The encoded request of the latest query.
     request: Vec<u8>,
-    in_flight: Option<oneshot::Receiver<Result<NonMemberResponse, NonMemberError>>>,
+    queries: Queries,
 }
 
 impl RemovalCheck {
@@ -62,23 +54,20 @@ impl RemovalCheck {
         if needs_no_check || cx.is_stopping() {
             self.leaderless_since = None;
             self.rounds = 0;
-            self.in_flight = None;
+            self.queries = Queries::default();
             return Ok(());
         }
 
         let leaderless_since = *self.leaderless_since.get_or_insert(cx.ticks());
-        if let Some(response) = &mut self.in_flight {
-            match response.try_recv() {
-                Err(oneshot::error::TryRecvError::Empty) => return Ok(()),
-                Err(oneshot::error::TryRecvError::Closed) => self.in_flight = None,
-                Ok(response) => {
-                    self.in_flight = None;
-                    on_removal_response(cx, access, &self.request, response)?;
-                }
-            }
+        for (_, response) in self.queries.collect(cx, cx.config.tick * PAUSE_TICKS) {
+            on_removal_response(cx, access, &self.request, response)?;
+        }
+        if self.queries.is_in_flight() {
+            return Ok(());
         }
 
-        let pause_end = self.last_query.as_ref().map_or(0, |(sent_at, _)| sent_at + PAUSE_TICKS);
+        let pause_ticks = u64::from(PAUSE_TICKS);
+        let pause_end = self.last_query.as_ref().map_or(0, |(sent_at, _)| sent_at + pause_ticks);
         if cx.schedule.has_reached(pause_end.max(leaderless_since + LEADERLESS_TICKS)) {
             self.send_removal_query(cx, access);
         }
@@ -104,12 +93,6 @@ impl RemovalCheck {
             self.rounds = self.rounds.saturating_add(1);
         }
 
-        let caller = non_member_identity(&cx.config, &cx.env, cx.me);
-        let network = Arc::clone(&cx.env.network);
-        let (mut reply, response) = oneshot::channel();
-        self.last_query = Some((cx.ticks(), (node, address.clone())));
-        self.in_flight = Some(response);
-
         // The request asks which incarnation occupies this member's id in the configuration. A
         // witness is not trusted to answer, so it relays the request to a data member.
         let request = if access.is_witness(cx, node) {
@@ -120,20 +103,11 @@ impl RemovalCheck {
             occupant_request()
         };
         self.request.clone_from(&request);
+        self.last_query = Some((cx.ticks(), (node, address.clone())));
+        self.queries.send(cx, address, request, timing);
 
-        let wake = cx.wake_on_drop();
-        tokio::task::spawn(async move {
-            let query = request_as_non_member(&*network, &address, caller, &request, timing);
-            tokio::select! { biased;
-                // Abandon the query if the driver no longer waits for it.
-                () = reply.closed() => {}
-                outcome = query => {
-                    // The send fails if the driver has stopped.
-                    let _ = reply.send(outcome);
-                }
-            }
-            drop(wake);
-        });
+        // An address whose pause lasts gets no query, whose end would wake the driver.
+        cx.schedule.wake_at(cx.ticks() + u64::from(PAUSE_TICKS));
     }
 }
 
@@ -169,16 +143,10 @@ fn on_removal_response(
     cx: &Context,
     access: &PeerAccess,
     request: &[u8],
-    response: Result<NonMemberResponse, NonMemberError>,
+    response: NonMemberResponse,
 ) -> Result<(), Stop> {
     let node = cx.config.node;
-    let NonMemberResponse { by: responder, key, answer: response } = match response {
-        Ok(response) => response,
-        Err(error) => {
-            tracing::debug!(node, "the removal query failed: {error}");
-            return Ok(());
-        }
-    };
+    let NonMemberResponse { by: responder, key, answer: response } = response;
 
     // A witness only forwards the response of a data member, whose MAC must then be valid.
     let is_trusted =
@@ -208,16 +176,6 @@ fn on_removal_response(
         Some(stop) => Err(stop),
         None => Ok(()),
     }
-}
-
-/// Builds the identity with which a node connects to members that do not know it as a member.
-pub(crate) fn non_member_identity(config: &Config, env: &Environment, me: MemberId) -> Caller {
-    // The handshake needs an unpredictable seed for each request.
-    let mut seed = [0; SEED_BYTES];
-    for part in seed.chunks_mut(size_of::<u64>()) {
-        part.copy_from_slice(&env.entropy.draw().to_le_bytes());
-    }
-    Caller { cluster: config.cluster.clone(), me, security: transport_security(config), seed }
 }
 
 /// Returns the reason to stop if a peer's report shows that `me` was removed or replaced.

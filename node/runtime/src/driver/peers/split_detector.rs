@@ -6,31 +6,29 @@
 //! has the data that matters, and anyone with the secret can send a description.
 
 use super::overviews::Overviews;
-use super::removal_check::non_member_identity;
+use super::queries::Queries;
 use crate::cluster::member_info::{MemberInfo, epoch_of};
+use crate::config::time::millis;
 use crate::driver::context::Context;
 use crate::health::description::{
     ClusterDescription, SPLIT_HINT, describe_split, distinct_clusters,
 };
 use crate::messages::join_protocol::{JoinRequest, JoinResponse, decode, encode};
 use crate::storage::links::{configured_peers, peers_from_file};
-use holm_raft_core::{Index, NodeId, bug};
-use holm_transport::{Dial, EpochMismatch, NonMemberResponse, Timing, request_as_non_member};
+use holm_raft_core::{Backoff, Index, NodeId, bug};
+use holm_transport::{Dial, EpochMismatch, Timing};
 use std::collections::BTreeMap;
-use std::sync::Arc;
-use tokio::sync::oneshot;
-use tokio::sync::oneshot::error::TryRecvError;
+use std::collections::btree_map::Entry;
+use std::time::Duration;
 
 /// The interval at which queries are started and the result is published.
 const UPDATE_INTERVAL_MS: u64 = 500;
 /// The interval between queries to one address. A member with empty storage listens for longer.
-const QUERY_INTERVAL_MS: u64 = 2_000;
+const QUERY_INTERVAL: Duration = Duration::from_secs(2);
 /// The number of times that a query's timeouts are doubled, for slow links and name lookups.
 const TIMEOUT_DOUBLINGS: u32 = 3;
 /// The time after which a member of another cluster that has not been heard is forgotten.
 const EXPIRY_MS: u64 = 15_000;
-/// The interval at which an unchanged split is logged again.
-const LOG_INTERVAL_MS: u64 = 60_000;
 /// The maximum number of other clusters' members that are remembered.
 const REPORTS_MAX: usize = 8;
 /// The maximum encoded size of a remembered description. The status must fit one control message.
@@ -41,32 +39,23 @@ const DESCRIPTION_BYTES_MAX: usize = 1 << 10;
 pub(crate) struct SplitDetector {
     /// What each member of another cluster has last reported.
     reports: BTreeMap<NodeId, Report>,
-    /// The queries that are recent or in flight. Their timeouts limit their number.
-    queries: Vec<Query>,
+    /// Their timeouts limit the number of queries in flight.
+    queries: Queries,
+    /// The time of the latest query to each address, for `QUERY_INTERVAL`.
+    queried_at_ms: BTreeMap<String, u64>,
     /// The number of failed handshakes at the previous update.
     refusals: u64,
     /// The time until which the latest failed handshake counts as recent.
     refusal_expiry_ms: u64,
     next_update_ms: u64,
-    logged: Option<LoggedSplit>,
+    /// The number of clusters that had described themselves when the split was last logged.
+    logged: Option<usize>,
     last_write: LastWrite,
 }
 
 struct Report {
     cluster: ClusterDescription,
     heard_at_ms: u64,
-}
-
-struct Query {
-    address: String,
-    sent_at_ms: u64,
-    in_flight: Option<oneshot::Receiver<NonMemberResponse>>,
-}
-
-struct LoggedSplit {
-    /// The number of clusters that had described themselves.
-    described: usize,
-    at_ms: u64,
 }
 
 /// The time of the application's last command. Log time stops in an outage, so the time is known
@@ -116,9 +105,13 @@ impl SplitDetector {
             }
         }
 
-        let responses: Vec<_> = self.queries.iter_mut().filter_map(Query::poll).collect();
-        for response in responses {
+        for (address, response) in self.queries.collect(cx, QUERY_INTERVAL) {
             if let Some(JoinResponse::Description(cluster)) = decode(&response.answer) {
+                // A machine outside this cluster may restart with empty storage at any time. It
+                // must then hear a query while it listens, because refused dials are too rare.
+                if cluster.as_ref().is_none_or(|cluster| cluster.id != Some(own_id(cx))) {
+                    self.queries.end_pause(&address);
+                }
                 self.record(cx, response.by.node, cluster);
             }
         }
@@ -133,7 +126,7 @@ impl SplitDetector {
         }
 
         // Without any sign of another cluster, the updates can wait for other housekeeping.
-        if !self.reports.is_empty() || !self.queries.is_empty() {
+        if !self.reports.is_empty() || !self.queried_at_ms.is_empty() {
             cx.schedule.wake_after(self.next_update_ms - now);
         }
     }
@@ -156,6 +149,7 @@ impl SplitDetector {
 
     /// Forgets the report of a node that now has a link, and so has left the other cluster.
     pub(crate) fn on_connect(&mut self, cx: &Context, node: NodeId) {
+        self.queries.reset();
         if self.reports.remove(&node).is_some() {
             self.publish(cx);
         }
@@ -186,7 +180,7 @@ impl SplitDetector {
     }
 
     fn expire(&mut self, now: u64) {
-        self.queries.retain(|query| query.is_recent(now) || query.in_flight.is_some());
+        self.queried_at_ms.retain(|_, at_ms| now < *at_ms + millis(QUERY_INTERVAL));
 
         bug!(SplitAlarmNeverEnds => return);
         self.reports.retain(|_, report| now < report.heard_at_ms + EXPIRY_MS);
@@ -213,21 +207,25 @@ impl SplitDetector {
         peers.retain(|peer| peer.dial == Dial::Dial && !connected.contains(&peer.node));
 
         // A query to a machine that was off waits for its timeout, and must not delay the next one.
-        let now = cx.uptime_ms();
+        let timing = Timing::default().after_failures(TIMEOUT_DOUBLINGS);
         for address in peers.into_iter().filter_map(|peer| peer.address) {
-            if !self.queries.iter().any(|query| query.address == address && query.is_recent(now)) {
-                self.queries.push(Query::send(cx, address, &self.last_write));
+            if let Entry::Vacant(entry) = self.queried_at_ms.entry(address.clone()) {
+                entry.insert(cx.uptime_ms());
+                let request = encode(&JoinRequest::Describe(own_cluster(cx, &self.last_write)));
+                self.queries.send(cx, address, request, timing);
             }
         }
     }
 
-    /// Returns whether a handshake has failed lately. On a slow link, a refused dial is repeated
-    /// only after several seconds.
+    /// Returns whether a handshake has failed lately.
     fn has_recent_refusal(&mut self, cx: &Context) -> bool {
         let refusals: u64 = cx.transport.refusal_counts().into_values().sum();
         if refusals > self.refusals {
             self.refusals = refusals;
-            self.refusal_expiry_ms = cx.uptime_ms() + EXPIRY_MS;
+
+            // The dials may have been refused ever since the start, and so be far apart.
+            let pause = Backoff::pause_after(Duration::from_millis(cx.uptime_ms()));
+            self.refusal_expiry_ms = cx.uptime_ms() + millis(pause) + EXPIRY_MS;
         }
         cx.uptime_ms() < self.refusal_expiry_ms
     }
@@ -243,7 +241,7 @@ impl SplitDetector {
         cx.report.write().clusters = distinct_clusters([&own].into_iter().chain(others));
     }
 
-    /// Logs the published split when it begins, gains a description or ends, and while it lasts.
+    /// Logs the published split when it begins, gains a description or ends.
     fn log(&mut self, cx: &Context) {
         let node = cx.config.node;
         let clusters = cx.report.read().clusters.clone();
@@ -254,52 +252,11 @@ impl SplitDetector {
             return;
         };
 
-        let now = cx.uptime_ms();
         let described = clusters.iter().filter(|cluster| cluster.id.is_some()).count();
-        let is_outdated =
-            |last: &LoggedSplit| described > last.described || now >= last.at_ms + LOG_INTERVAL_MS;
-        if self.logged.as_ref().is_none_or(is_outdated) {
-            self.logged = Some(LoggedSplit { described, at_ms: now });
+        if self.logged.is_none_or(|logged| described > logged) {
+            self.logged = Some(described);
             tracing::error!(node, "{problem}; this member is in the first; {SPLIT_HINT}");
         }
-    }
-}
-
-impl Query {
-    /// Sends this cluster's description to `address`, in a task that ends with the query.
-    fn send(cx: &Context, address: String, last_write: &LastWrite) -> Self {
-        let request = encode(&JoinRequest::Describe(own_cluster(cx, last_write)));
-        let caller = non_member_identity(&cx.config, &cx.env, cx.me);
-        let timing = Timing::default().after_failures(TIMEOUT_DOUBLINGS);
-        let network = Arc::clone(&cx.env.network);
-        let target = address.clone();
-
-        let (mut reply, response) = oneshot::channel();
-        tokio::task::spawn(async move {
-            let query = request_as_non_member(&*network, &target, caller, &request, timing);
-            tokio::select! { biased;
-                () = reply.closed() => {}
-                outcome = query => match outcome {
-                    // The send fails if the driver has stopped.
-                    Ok(response) => _ = reply.send(response),
-                    Err(error) => tracing::trace!("the query for another cluster failed: {error}"),
-                }
-            }
-        });
-        Self { address, sent_at_ms: cx.uptime_ms(), in_flight: Some(response) }
-    }
-
-    const fn is_recent(&self, now: u64) -> bool {
-        now < self.sent_at_ms + QUERY_INTERVAL_MS
-    }
-
-    /// Returns the response if it has just arrived.
-    fn poll(&mut self) -> Option<NonMemberResponse> {
-        let result = self.in_flight.as_mut()?.try_recv();
-        if result != Err(TryRecvError::Empty) {
-            self.in_flight = None;
-        }
-        result.ok()
     }
 }
 

@@ -1,6 +1,6 @@
 //! Fetches the access rules of the HTTP API for a member that has just joined.
 
-use super::{JoinError, JoinTicket, RETRY_PAUSE, load_or_create_identity, send_request};
+use super::{JoinError, JoinTicket, load_or_create_identity, pause_before_retry, send_request};
 use crate::compat::join_requests::RefusalCause;
 use crate::config::Config;
 use crate::config::access::ReportedRules;
@@ -10,9 +10,9 @@ use crate::driver::non_member_identity;
 use crate::messages::join_protocol::{
     JoinRequest, JoinResponse, ResponseKey, consumer_id, decode, encode,
 };
+use holm_raft_core::Backoff;
 use holm_transport::KeyPair;
 use std::time::Duration;
-use tokio::time::{Instant, sleep};
 
 /// Requests the cluster's access rules, after a data member's [`join`](super::join) with the same
 /// arguments. Dropping the future has no effect on the cluster.
@@ -42,6 +42,7 @@ pub async fn fetch_access_rules(
     let deadline = deadline_after(timeout);
     let mut last_error = "no address was given".to_owned();
     let mut is_unknown = false;
+    let mut backoff = Backoff::NEW;
     for round in 0..usize::MAX {
         let mut unknown_responses = 0;
         for address in &addresses {
@@ -61,10 +62,9 @@ pub async fn fetch_access_rules(
         if is_unknown && unknown_responses == addresses.len() {
             return Ok(None);
         }
-        if Instant::now() + RETRY_PAUSE >= deadline {
+        if !pause_before_retry(&mut backoff, deadline).await {
             break;
         }
-        sleep(RETRY_PAUSE).await;
     }
 
     if is_unknown {
@@ -130,7 +130,7 @@ impl Outcome {
 mod tests {
     use super::*;
     use crate::config::access::{AccessRules, SharedAccessRules};
-    use crate::handle::join::join;
+    use crate::handle::join::{RETRY_PAUSE, join};
     use crate::testing::{Cluster, Medium, TIMEOUT, wait_for_links};
     use holm_store::store::Store;
 

@@ -34,7 +34,9 @@ impl Cluster<'_> {
 
         let waiting = self.statuses.values().filter(|status| status.role() == Role::Waiting);
         let waiting: Vec<u64> = waiting.map(|status| status.node).collect();
-        let is_refused = |id| self.find_refusal(id).or(self.find_failed_handshake(id)).is_some();
+        let is_refused = |id| {
+            self.find_refusal(id).is_some() || self.failed_handshake(self.latest.node, id).is_some()
+        };
         let is_blocked = self.latest.members.iter().any(|member| is_refused(member.node));
         let hint = if is_blocked {
             "fix the members' problems below".to_owned()

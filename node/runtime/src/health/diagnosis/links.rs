@@ -42,10 +42,8 @@ impl<'a> Cluster<'a> {
     /// Blames the network only if no member knows another cause.
     fn missing_route_hint(&self, id: u64, peers: &[u64]) -> String {
         let pairs = || peers.iter().flat_map(|&other| [(id, other), (other, id)]);
-        if let Some(problem) =
-            pairs().find_map(|(one, other)| self.find_handshake_error(one, other))
-        {
-            return format!("{}; {}", problem.description, problem.hint);
+        if let Some(refusal) = pairs().find_map(|(one, other)| self.failed_handshake(one, other)) {
+            return refusal;
         }
 
         // A member with empty storage accepts only the members of its topology file.
@@ -105,27 +103,13 @@ impl<'a> Cluster<'a> {
         })
     }
 
-    /// Reports a member that runs, but can't respond because its handshakes fail.
-    pub(super) fn find_failed_handshake(&self, id: u64) -> Option<Problem> {
-        if self.is_up(id) {
-            return None;
-        }
-
-        self.statuses.keys().find_map(|refuser| self.find_handshake_error(*refuser, id))
-    }
-
-    /// Reports why the handshakes of `refuser` with the member `id` fail, if it knows.
-    fn find_handshake_error(&self, refuser: u64, id: u64) -> Option<Problem> {
+    /// Returns why `refuser` has lately refused a handshake under the id of the member `id`.
+    pub(super) fn failed_handshake(&self, refuser: u64, id: u64) -> Option<String> {
         let report = self.reports.get(&refuser)?;
-        match report.cause(id)? {
-            ErrorCause::OtherSecret => Some(unknown_secret(id, &[refuser])),
-            ErrorCause::Handshake => {
-                let error = last_error(&report.status, id)?;
-                let text = format!("member {refuser} can't connect with member {id}: {error}");
-                Some(Severity::Persistent.reported(ProblemCode::Refused, &text).at(id))
-            }
-            _ => None,
-        }
+        let has_failed =
+            matches!(report.cause(id)?, ErrorCause::OtherSecret | ErrorCause::Handshake);
+        let error = last_error(&report.status, id).filter(|_| has_failed)?;
+        Some(format!("member {refuser} reports that {error}"))
     }
 }
 

@@ -4,7 +4,6 @@ use super::capacity;
 use super::deliveries;
 use super::{Cluster, Problem, ProblemCode, Severity, has_route, last_error, recovered_epoch};
 use crate::health::error_cause::ErrorCause;
-use crate::health::report::Counters;
 use crate::health::status::{DiskState, MemberStatus, Role, Status};
 
 /// The number of entries by which a member that makes progress may be behind the leader.
@@ -93,23 +92,24 @@ impl Cluster<'_> {
         )
     }
 
-    /// Reports a member that did not respond.
-    pub(super) fn find_absence(&self, member: &MemberStatus) -> Option<Problem> {
-        let id = member.node;
-        if self.statuses.contains_key(&id) || (self.survey.is_local && self.is_up(id)) {
-            return None;
-        }
-        if self.is_up(id) {
-            return Some(Severity::Persistent.problem_at(
+    /// Reports a member that is connected, but did not respond.
+    pub(super) fn find_silence(&self, id: u64) -> Option<Problem> {
+        let is_silent = !self.survey.is_local && !self.statuses.contains_key(&id) && self.is_up(id);
+        is_silent.then(|| {
+            Severity::Persistent.problem_at(
                 id,
                 ProblemCode::ReportMissing,
                 format!("member {id} is connected, but its status could not be requested"),
                 "ask that member or the leader with --endpoint",
-            ));
-        }
+            )
+        })
+    }
 
-        if let Some(problem) = self.find_failed_handshake(id) {
-            return Some(problem);
+    /// Reports a member that neither responds nor is connected.
+    pub(super) fn find_absence(&self, member: &MemberStatus) -> Option<Problem> {
+        let id = member.node;
+        if self.is_up(id) {
+            return None;
         }
 
         let response = self.survey.cluster.members.iter().find(|response| response.node == id);
@@ -118,16 +118,21 @@ impl Cluster<'_> {
         let link_error = member.last_error.as_ref().filter(|_| !has_route(self.latest, id));
         let error = link_error.or(call_error).map_or("it is not connected", String::as_str);
 
+        // Any machine can claim the id, so a refusal does not show that the member runs.
+        let refusal = self.statuses.keys().find_map(|refuser| self.failed_handshake(*refuser, id));
+
         // On their old data, such members would form a separate cluster.
         let hint = if self.awaits_readmission(id) {
             format!("never start it on its data from before the recovery; {}", replace_hint(id))
+        } else if refusal.is_some() {
+            "start it; if it runs, correct the cause of the refusal".into()
         } else {
             "start it, or check its log output, its address and the network".into()
         };
         Some(Severity::Persistent.problem_at(
             id,
             ProblemCode::Unreachable,
-            format!("member {id} is unreachable: {error}"),
+            format!("member {id} is unreachable: {}", refusal.as_deref().unwrap_or(error)),
             hint,
         ))
     }
@@ -136,6 +141,7 @@ impl Cluster<'_> {
     fn find_role_problem(&self, status: &Status) -> Option<Problem> {
         let id = status.node;
         let latest = self.latest;
+        let is_full = status.disk.state == DiskState::Full;
 
         let (code, state, hint): (_, String, String) = match status.role() {
             Role::Diverged => (
@@ -175,6 +181,8 @@ impl Cluster<'_> {
                 "is not in the cluster".into(),
                 "add it (see `holm members add --help`), or stop it".into(),
             ),
+            // No waiting helps, and the disk has a problem of its own.
+            Role::Waiting | Role::Forming if self.is_admitted(status) && is_full => return None,
             Role::Waiting | Role::Forming if self.is_admitted(status) => (
                 ProblemCode::Lagging,
                 "is admitted, and has yet to receive the state".into(),
@@ -230,21 +238,13 @@ impl Cluster<'_> {
         })
     }
 
-    /// Reports a member that runs twice, on copies of one data directory. A peer's count of refused
-    /// connections must have risen since the baseline, because the count includes past incidents.
-    pub(super) fn find_clone(&self) -> Option<Problem> {
-        let observer = self.statuses.values().find(|status| {
-            let earlier = self.survey.cluster.baseline.get(&status.node);
-            earlier.is_some_and(|old| old.clone_refusals < Counters::of(status).clone_refusals)
-        })?;
-
-        let runs_twice = |id: &u64| self.refuses(observer, *id, ErrorCause::RunsTwice);
-        let clone = observer.members.iter().map(|member| member.node).find(runs_twice);
-        let member = clone.map_or("a member".into(), |id| format!("member {id}"));
+    /// Reports a member that runs twice, on copies of one data directory.
+    pub(super) fn find_clone(&self, id: u64) -> Option<Problem> {
+        self.statuses.values().find(|status| self.refuses(status, id, ErrorCause::RunsTwice))?;
         Some(Severity::Persistent.problem_at(
-            clone,
+            id,
             ProblemCode::RunsTwice,
-            format!("{member} runs twice, on two copies of the same storage"),
+            format!("member {id} runs twice, on two copies of the same storage"),
             "stop one of the two processes permanently",
         ))
     }

@@ -249,15 +249,18 @@ fn partitioned_endpoint_is_reported() {
 }
 
 #[test]
-fn second_process_counts_while_refused() {
-    let survey = Case::healthy().with(1, |one| {
-        one.refused = [("runs_twice".into(), 5)].into();
-        one.members[2].last_error = Some("member 3 runs twice".into());
-    });
-    survey.assert("degraded", &["member 3 runs twice"]);
-    let survey = survey.with_baseline();
-    survey.assert("healthy", &[]);
-    assert!(survey.0.is_unsettled(), "the count may rise");
+fn refusal_under_its_id_hides_no_stopped_member() {
+    let survey = |cause| {
+        let causes = parse(json!([{ "node": 3, "cause": cause }]));
+        let survey = Case::healthy().killed(3).report(1, |one| one.error_causes = causes);
+        survey.with(1, |one| one.members[2].last_error = Some("a stray was refused".into()))
+    };
+
+    for cause in ["other_secret", "handshake"] {
+        let problem = "member 3 is unreachable: member 1 reports that a stray was refused";
+        survey(cause).assert("degraded", &[problem]);
+    }
+    survey("rolled_back").assert("degraded", &["member 3 has lost", "member 3 is unreachable"]);
 }
 
 #[test]
@@ -359,10 +362,7 @@ fn reported_causes_override_the_wording() {
     reworded("outdated").assert("degraded", &["member 3 is refused: new words"]);
     reworded("other_state_machine").assert("degraded", &["member 3 is refused: new words"]);
     reworded("of_a_later_version").assert("degraded", &["member 3 is refused: new words"]);
-
-    let count_clone = |leader: &mut Status| leader.refused = [("runs_twice".into(), 1)].into();
-    let cloned = reworded("runs_twice").with(2, count_clone);
-    cloned.assert("degraded", &["member 3 runs twice"]);
+    reworded("runs_twice").assert("degraded", &["member 3 runs twice"]);
 
     survey("a proxy has lost data that it acknowledged", json!([])).assert("healthy", &[]);
 }

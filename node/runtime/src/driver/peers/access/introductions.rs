@@ -20,24 +20,19 @@ use crate::compat::join_requests::RefusalCause;
 use crate::config::time::millis;
 use crate::driver::context::Context;
 use crate::driver::context::schedule::RateLimit;
-use crate::driver::peers::removal_check::non_member_identity;
+use crate::driver::peers::queries::Queries;
 use crate::messages::control::ControlMessage;
 use crate::messages::endorsement::{Credential, Introduction, Party};
 use crate::messages::join_protocol::{JoinRequest, JoinResponse, decode, encode};
 use crate::storage::links::{addresses_from_file, peer_for_member, peers_from_file};
 use holm_raft_core::{Incarnation, Index, MemberId, NodeId, bug};
-use holm_transport::{
-    Dial, Epoch, NonMemberResponse, Peer, PublicKey, Timing, request_as_non_member,
-};
+use holm_transport::{Dial, Epoch, NonMemberResponse, Peer, PublicKey, Timing};
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
-use tokio::sync::mpsc;
-use tokio::sync::mpsc::error::TryRecvError;
 
 /// The time without a leader after which a member searches for members that it does not know.
 const ISOLATED_MS: u64 = 2_000;
 /// The pause between two rounds of introduction requests, in ticks.
-const PAUSE_TICKS: u64 = 100;
+const PAUSE_TICKS: u32 = 100;
 /// The number of ticks for which an admitted member may connect without appearing in a
 /// configuration.
 const ADMITTED_TICKS: u64 = 1_000;
@@ -59,11 +54,17 @@ pub(super) struct Introductions {
     rounds: u32,
     /// The members with empty storage whose refusal was logged since a leader was last known.
     refused_by: BTreeSet<NodeId>,
-    /// The responses of the round in flight, each with the address from which it came.
-    responses: Option<mpsc::Receiver<(String, NonMemberResponse)>>,
+    queries: Queries,
 }
 
 impl PeerAccess {
+    /// Sends the committed configuration to a peer that has connected. The peer may also have
+    /// changed what the other members know.
+    pub(in crate::driver) fn on_connect(&mut self, cx: &Context, peer: NodeId) {
+        self.send_confirmed_configuration(cx, |node| node == peer);
+        self.introductions.queries.reset();
+    }
+
     /// Advances introductions, in which two members exchange proofs of membership because the log
     /// of one is too old to contain the other. Expires temporary admissions, handles responses, and
     /// starts the next round of requests when it is due.
@@ -88,29 +89,33 @@ impl PeerAccess {
         }
 
         // This is independent of the rounds, which an unreachable address can prolong.
-        if !cx.is_witness && self.introductions.through_witness.take_turn(&cx.schedule, PAUSE_TICKS)
+        let pause_ticks = u64::from(PAUSE_TICKS);
+        if !cx.is_witness && self.introductions.through_witness.take_turn(&cx.schedule, pause_ticks)
         {
             self.introduce_through_witness(cx);
         }
 
-        while let Some(responses) = &mut self.introductions.responses {
-            // The pause before the next round counts from the end of this one, which is when all
-            // request tasks have dropped their senders (`Disconnected`).
+        // The pause before the next round counts from the end of this one.
+        if self.introductions.queries.is_in_flight() {
             self.introductions.requested_at = ticks;
-            match responses.try_recv() {
-                Ok((address, response)) => self.on_introduction_response(cx, address, &response),
-                Err(TryRecvError::Empty) => return,
-                Err(TryRecvError::Disconnected) => self.introductions.responses = None,
-            }
+        }
+        let responses = self.introductions.queries.collect(cx, cx.config.tick * PAUSE_TICKS);
+        for (address, response) in responses {
+            self.on_introduction_response(cx, address, &response);
+        }
+        if self.introductions.queries.is_in_flight() {
+            return;
         }
 
-        // Rounds without a peer to contact need no deadline of their own.
-        let due_at = self.introductions.requested_at + PAUSE_TICKS;
+        let due_at = self.introductions.requested_at + pause_ticks;
         if ticks >= due_at && !cx.is_stopping() {
             self.introductions.requested_at = ticks;
             self.start_introduction_round(cx);
-        } else if self.introductions.rounds > 0 || self.introductions.leaderless_since.is_some() {
-            cx.schedule.wake_at(due_at);
+        }
+
+        // Rounds without a peer to contact need no deadline of their own.
+        if self.introductions.rounds > 0 || self.introductions.leaderless_since.is_some() {
+            cx.schedule.wake_at(self.introductions.requested_at + pause_ticks);
         }
     }
 
@@ -221,29 +226,10 @@ impl PeerAccess {
         let rounds = &mut self.introductions.rounds;
         let timing = Timing::default().after_failures(*rounds);
         *rounds = if targets.is_empty() { 0 } else { rounds.saturating_add(1) };
-        if targets.is_empty() {
-            return;
-        }
 
-        let (sender, responses) = mpsc::channel(targets.len());
-        self.introductions.responses = Some(responses);
         for (node, address) in targets {
             let request = encode(&JoinRequest::Credential(self.credential_for(cx, node)));
-            let caller = non_member_identity(&cx.config, &cx.env, cx.me);
-            let network = Arc::clone(&cx.env.network);
-            let sender = sender.clone();
-            let wake = cx.wake_on_drop();
-            tokio::task::spawn(async move {
-                match request_as_non_member(&*network, &address, caller, &request, timing).await {
-                    // The send fails if the driver has stopped.
-                    Ok(response) => _ = sender.try_send((address, response)),
-                    Err(error) => tracing::debug!("an introduction failed: {error}"),
-                }
-
-                // The round ends when all senders are gone.
-                drop(sender);
-                drop(wake);
-            });
+            self.introductions.queries.send(cx, address, request, timing);
         }
     }
 
@@ -322,8 +308,18 @@ impl PeerAccess {
             _ => return,
         };
 
-        let peer = self.admit(cx, response.by.node, response.key, credential.as_ref());
-        if let Some(peer) = peer.filter(|peer| peer.address.as_ref() != Some(&address)) {
+        let Some(peer) = self.admit(cx, response.by.node, response.key, credential.as_ref()) else {
+            return;
+        };
+
+        // A credential shows that the peer has admitted this member, which may not last until the
+        // next dial is due.
+        let epoch = epoch_of(cx.raft.configuration());
+        if credential.is_some_and(|credential| epoch.is_compatible_with(Epoch(credential.epoch))) {
+            cx.transport.redial(peer.node);
+        }
+
+        if peer.address.as_ref() != Some(&address) {
             self.introductions.discovered_addresses.insert(peer.node, address);
             let mut addresses = addresses_from_file(&cx.config);
             addresses.extend(self.introductions.discovered_addresses.clone());
