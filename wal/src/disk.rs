@@ -128,6 +128,16 @@ pub trait Disk: Send + Sync {
     /// Any I/O error.
     fn list(&self) -> io::Result<Vec<String>>;
 
+    /// Checks that no other program has deleted, replaced or truncated a file that this disk has
+    /// opened or created. Writes to such a file succeed, but are gone after a restart. Any other
+    /// name passes, as does every name by default.
+    ///
+    /// # Errors
+    /// `NotFound` if the file is lost. Any other I/O error.
+    fn check_file(&self, _name: &str) -> io::Result<()> {
+        Ok(())
+    }
+
     /// Returns the total size of all files, in bytes. A file that is removed or renamed during the
     /// call may be left out.
     ///

@@ -357,6 +357,11 @@ impl Wal {
         self.segments.iter().map(|segment| segment.used as u64).sum()
     }
 
+    /// The names of the segments' files, oldest first.
+    pub fn file_names(&self) -> impl Iterator<Item = String> {
+        self.segments.iter().map(Segment::name)
+    }
+
     /// The number of segments. A new segment's file gets its name at the next sync.
     #[must_use]
     pub fn segment_count(&self) -> usize {

@@ -337,6 +337,12 @@ impl Snapshots {
         lock(&self.shared).transfer.progress()
     }
 
+    /// Returns whether the last transfer was aborted because its snapshot did not fit.
+    #[must_use]
+    pub fn transfer_lacks_space(&self) -> bool {
+        matches!(lock(&self.shared).transfer, Transfer::Aborted { lacks_space: true, .. })
+    }
+
     /// Takes the reason for which the last transfer was aborted.
     #[must_use]
     pub fn take_abort_reason(&self) -> Option<String> {

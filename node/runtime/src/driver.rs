@@ -93,6 +93,7 @@ impl Driver {
             Ok(never) => match never {},
             Err(stop) => stop,
         };
+        let stop = self.machine.rescue(&self.cx, &self.log.writer, stop).await;
 
         match &stop {
             Stop::Shutdown => tracing::debug!(node = self.cx.config.node, "stopped"),

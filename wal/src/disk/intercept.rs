@@ -56,6 +56,10 @@ impl<F: Fn(&dyn Disk, Job, JobCallback) + Send + Sync> Disk for InterceptedDisk<
         self.disk.list()
     }
 
+    fn check_file(&self, name: &str) -> io::Result<()> {
+        self.disk.check_file(name)
+    }
+
     fn used_bytes(&self) -> io::Result<u64> {
         self.disk.used_bytes()
     }

@@ -225,6 +225,10 @@ impl Disk for RealDisk {
         self.directory.list()
     }
 
+    fn check_file(&self, name: &str) -> io::Result<()> {
+        self.directory.check_file(name)
+    }
+
     fn used_bytes(&self) -> io::Result<u64> {
         let names = self.list()?;
         Ok(names.iter().filter_map(|name| self.directory.handle.file_len(name).ok()?).sum())

@@ -315,6 +315,13 @@ impl SimDisk {
         self.device().flip(name, offset, mask);
     }
 
+    /// Deletes a file as another program would, so that [`Disk::check_file`] fails for it.
+    pub fn lose(&self, name: &str) {
+        let mut device = self.device();
+        device.change_names(NameChange::Remove(name.to_owned()));
+        device.lost = Some((device.generation, name.to_owned()));
+    }
+
     /// Flips a random bit in a random file, and returns the file name and the byte offset. Returns
     /// `None` if all files are empty.
     pub fn rot(&self) -> Option<(String, usize)> {
@@ -421,6 +428,11 @@ impl Disk for Handle {
 
     fn list(&self) -> io::Result<Vec<String>> {
         Ok(self.call("list", "")?.names.keys().cloned().collect())
+    }
+
+    fn check_file(&self, name: &str) -> io::Result<()> {
+        let is_lost = self.device()?.lost == Some((self.generation, name.to_owned()));
+        if is_lost { Err(io::ErrorKind::NotFound.into()) } else { Ok(()) }
     }
 
     fn used_bytes(&self) -> io::Result<u64> {

@@ -21,6 +21,8 @@ pub(super) use windows::{DirectoryHandle, FileExt, file_status, is_out_of_descri
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum OpenMode {
     Existing,
+    /// An existing file. Closing it tells no watcher of the directory that it was written.
+    ReadOnly,
     New,
     ExistingOrNew,
 }

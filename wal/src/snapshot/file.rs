@@ -50,6 +50,12 @@ impl Snapshot {
         Self { meta, data, checksum }
     }
 
+    /// Returns the name of the file in which the snapshot is saved.
+    #[must_use]
+    pub fn file_name(&self) -> String {
+        snapshot_name(&self.meta.last)
+    }
+
     /// Returns the snapshot's ID: its last entry, data length and data checksum.
     #[must_use]
     pub const fn id(&self) -> SnapshotId {

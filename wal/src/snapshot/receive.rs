@@ -21,7 +21,7 @@ pub(super) enum Transfer {
     InProgress(TransferFiles),
     /// The transfer was aborted. Further chunks are ignored until a chunk at offset 0 restarts the
     /// transfer. `reason` is reported once.
-    Aborted { id: SnapshotId, reason: Option<String> },
+    Aborted { id: SnapshotId, reason: Option<String>, lacks_space: bool },
     /// A job has taken the transfer. If that job fails, this state persists until a restart
     /// determines what is durable.
     CheckedOut,
@@ -45,6 +45,8 @@ pub(super) struct TransferFiles {
 enum StoreError {
     /// The snapshot must be rejected, but the disk is healthy.
     Rejected(String),
+    /// The snapshot does not fit.
+    NoSpace(String),
     Disk(io::Error),
 }
 
@@ -106,11 +108,12 @@ impl Transfer {
     /// Handles a failure to store a chunk. A disk error is returned; a rejected snapshot aborts the
     /// transfer and removes its files.
     fn handle_failure(disk: &dyn Disk, id: SnapshotId, failure: StoreError) -> io::Result<Self> {
+        let lacks_space = matches!(failure, StoreError::NoSpace(_));
         match failure {
             StoreError::Disk(error) => Err(error),
-            StoreError::Rejected(reason) => {
+            StoreError::Rejected(reason) | StoreError::NoSpace(reason) => {
                 remove_files(disk, &id.last)?;
-                Ok(Self::Aborted { id, reason: Some(reason) })
+                Ok(Self::Aborted { id, reason: Some(reason), lacks_space })
             }
         }
     }
@@ -134,7 +137,7 @@ impl Transfer {
                     "snapshot {} was discarded: a snapshot up to entry {newest} already exists",
                     id.last
                 );
-                *self = Self::Aborted { id, reason: Some(reason) };
+                *self = Self::Aborted { id, reason: Some(reason), lacks_space: false };
                 Some(files)
             }
             other => {
@@ -418,7 +421,7 @@ fn classify_error(error: io::Error, last: &EntryId, bytes: u64) -> StoreError {
     use io::ErrorKind::{FileTooLarge, InvalidInput, OutOfMemory, QuotaExceeded, StorageFull};
     match error.kind() {
         FileTooLarge | InvalidInput | OutOfMemory | QuotaExceeded | StorageFull => {
-            StoreError::Rejected(format!(
+            StoreError::NoSpace(format!(
                 "snapshot {last} was discarded: no disk space for its {bytes} bytes \
                  ({error}); free some space, and the snapshot will be requested again"
             ))

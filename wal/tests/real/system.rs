@@ -151,3 +151,29 @@ fn job_runs_although_no_thread_can_start() {
         finished.try_recv().expect("has run").expect("succeeded");
     });
 }
+
+#[test]
+fn only_another_program_loses_a_file() {
+    let path = directory("lost");
+    let disk = disk(&path);
+    let names = ["deleted", "replaced", "truncated", "kept", "linked", "renamed", "removed"];
+    for name in names {
+        disk.create(name, FILE_BYTES).expect("created");
+    }
+
+    fs::remove_file(path.join("deleted")).expect("removed");
+    fs::copy(path.join("replaced"), path.join("copy")).expect("copied");
+    fs::rename(path.join("copy"), path.join("replaced")).expect("renamed");
+    fs::write(path.join("truncated"), "").expect("truncated");
+
+    // The first write to a file with a second link replaces it with a copy.
+    fs::hard_link(path.join("linked"), path.join("link")).expect("linked");
+    let linked = disk.open("linked").expect("opened");
+    linked.write(0, &[b"new"]).and_then(|()| linked.sync()).expect("written");
+    disk.rename("renamed", "kept").expect("renamed");
+    disk.remove("removed").expect("removed");
+
+    let results = names.map(|name| disk.check_file(name).map_err(|error| error.kind()));
+    assert_eq!(results[..3], [Err(ErrorKind::NotFound); 3]);
+    assert_eq!(results[3..], [Ok(()); 4]);
+}

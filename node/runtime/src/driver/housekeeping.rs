@@ -160,7 +160,7 @@ impl Driver {
 
     /// Runs the housekeeping of all components, which name their next deadlines meanwhile.
     fn keep_house(&mut self, now: u64) -> Result<(), Stop> {
-        self.machine.advance(&mut self.cx)?;
+        self.machine.advance(&mut self.cx, &self.log.writer)?;
         match self.machine.needed_copy(&self.cx) {
             Some(index_min) => {
                 let (status, _) = self.reporter.channels();

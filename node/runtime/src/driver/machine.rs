@@ -2,12 +2,13 @@
 
 pub(crate) mod applier_handle;
 pub(crate) mod clock_entries;
+mod disk_monitor;
 pub(crate) mod export;
 pub(crate) mod identity;
 pub(crate) mod initial_state;
 mod isolation;
+mod rescue;
 pub(crate) mod snapshots;
-mod space_monitor;
 pub(crate) mod state_monitor;
 
 use crate::config::stop::Stop;
@@ -15,11 +16,11 @@ use crate::driver::context::Context;
 use crate::driver::log::writer::LogWriter;
 use applier_handle::ApplierHandle;
 use clock_entries::ClockEntries;
+use disk_monitor::{DiskMonitor, LostFile};
 use holm_wal::Snapshot;
 use identity::IdentityCheck;
 use isolation::IsolationSaver;
 use snapshots::SnapshotManager;
-use space_monitor::SpaceMonitor;
 use state_monitor::StateMonitor;
 
 pub(crate) struct Machine {
@@ -28,7 +29,8 @@ pub(crate) struct Machine {
     pub(crate) identity: IdentityCheck,
     pub(crate) clock_entries: ClockEntries,
     monitor: StateMonitor,
-    space: SpaceMonitor,
+    disk: DiskMonitor,
+    has_lost_file: bool,
     pub(crate) isolation: IsolationSaver,
 }
 
@@ -49,15 +51,16 @@ impl Machine {
             identity,
             clock_entries: ClockEntries::default(),
             monitor,
-            space: SpaceMonitor::new(cx),
+            disk: DiskMonitor::new(cx),
+            has_lost_file: false,
             isolation: IsolationSaver::default(),
         }
     }
 
-    /// Checks the state machine's identity and health, and the space for its snapshots.
-    pub(crate) fn advance(&mut self, cx: &mut Context) -> Result<(), Stop> {
+    /// Checks the state machine's identity and health, and its disk.
+    pub(crate) fn advance(&mut self, cx: &mut Context, log: &LogWriter) -> Result<(), Stop> {
         self.identity.advance(cx, &self.applier)?;
-        self.space.advance(cx, self.snapshots.usual_bytes());
+        self.check_disk(cx, log)?;
         self.isolation.advance(cx);
 
         // The exporter saves copies of the database for other members.
@@ -72,6 +75,20 @@ impl Machine {
         }
 
         Ok(())
+    }
+
+    /// Measures the disk's space. Fails if a file is lost that a restart would need, because the
+    /// member would otherwise acknowledge writes that it can't keep.
+    fn check_disk(&mut self, cx: &mut Context, log: &LogWriter) -> Result<(), Stop> {
+        let needed_files = || log.wal().file_names().chain(self.snapshots.file_name()).collect();
+        let result = self.disk.advance(cx, self.snapshots.usual_bytes(), needed_files);
+
+        let Err(LostFile(name)) = result else { return Ok(()) };
+        self.has_lost_file = true;
+        Err(Stop::Disk(format!(
+            "another program has deleted, replaced or truncated {name}; keep it away from the data \
+             directory, and replace this member or restore a backup"
+        )))
     }
 
     /// If a lost database must be fetched, returns the index that the copy must reach.

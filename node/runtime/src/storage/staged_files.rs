@@ -80,7 +80,7 @@ pub(super) fn save(
     // A new backup shows that the operator wants a new cluster.
     known_cluster::clear(disk)?;
 
-    write(&mut SequentialWriter { file: &*file, offset: 0, unsynced_bytes: 0 })?;
+    write(&mut SequentialWriter::new(&*file))?;
     bug!(StagedBackupNotSynced => return disk.rename(UNFINISHED, &staged_name(fingerprint)));
     file.sync()?;
 
@@ -151,10 +151,16 @@ fn staged_name(fingerprint: Fingerprint) -> String {
 }
 
 /// Fills a file from its start.
-struct SequentialWriter<'a> {
+pub(crate) struct SequentialWriter<'a> {
     file: &'a dyn File,
     offset: u64,
     unsynced_bytes: usize,
+}
+
+impl<'a> SequentialWriter<'a> {
+    pub(crate) const fn new(file: &'a dyn File) -> Self {
+        Self { file, offset: 0, unsynced_bytes: 0 }
+    }
 }
 
 impl Write for SequentialWriter<'_> {

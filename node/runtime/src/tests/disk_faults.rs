@@ -2,6 +2,7 @@
 //! the affected member reports the problem and recovers afterwards.
 
 use crate::members::{Change, MembershipError, Refusal};
+use crate::storage::backup::Backup;
 use crate::testing::{Cluster, TIMEOUT, wait_for_status, wait_until};
 use crate::{
     Config, DiskState, Error, Node, OpenError, ProposeOptions, StateMachine, Status, VerifyLog,
@@ -80,6 +81,30 @@ async fn full_follower_reports_and_recovers() {
     assert_eq!(numbers(&cluster[follower]).await, Vec::from_iter(0..70));
     propose(&cluster[follower], 70..72).await;
     assert_eq!(numbers(&cluster[leader]).await, Vec::from_iter(0..72));
+}
+
+#[tokio::test(start_paused = true)]
+async fn lost_file_stops_member_and_state_is_rescued() {
+    for lost in [".wal", "snapshot-"] {
+        let cluster = with_small_segments(1).started().await;
+        propose(&cluster[1], 0..2).await;
+        cluster[1].snapshot().await.unwrap();
+        propose(&cluster[1], 2..4).await;
+
+        let disk = cluster.disk(1).attach();
+        let find = |part| disk.list().unwrap().into_iter().rfind(|it| it.contains(part)).unwrap();
+        let name = find(lost);
+        cluster.disk(1).lose(&name);
+        let status = wait_for_status(&cluster[1], |status| status.stopped.is_some()).await;
+        let reason = status.stopped.unwrap();
+        assert!(reason.contains(&name) && reason.contains(&find("rescued-")), "{reason}");
+
+        let file = cluster.disk(1).after_power_cut(1).attach().open(&find("rescued-")).unwrap();
+        let bytes = file.copy(0, file.len().try_into().unwrap()).unwrap();
+        let mut restored = with_small_segments(1);
+        restored.restore(&Backup::read(bytes).unwrap()).await.unwrap();
+        assert_eq!(numbers(&restored.open(1).await).await, [0, 1, 2, 3]);
+    }
 }
 
 #[tokio::test(start_paused = true)]

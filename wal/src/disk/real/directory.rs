@@ -6,7 +6,7 @@ use super::file::{RealFile, into_fatal};
 use super::lock::DirectoryLock;
 use crate::disk::mappings::FileId;
 use crate::disk::space::{create_directory, sync_directory};
-use crate::disk::system::{DirectoryHandle, OpenMode, Platform};
+use crate::disk::system::{DirectoryHandle, OpenMode, Platform, file_status};
 use crate::error::Error;
 use std::collections::BTreeMap;
 use std::fs;
@@ -28,13 +28,14 @@ pub(super) struct Directory {
     _lock: DirectoryLock,
 }
 
-/// The open files by their current names. A file has one map and one write buffer, however often it
-/// is opened.
+/// The files that were opened or created, by their current names. A file has one map and one write
+/// buffer, however often it is opened.
 pub(super) type OpenFiles = BTreeMap<String, OpenFile>;
 
 pub(super) struct OpenFile {
     /// Distinguishes the file from one that another program has put in its place.
     pub(super) id: FileId,
+    pub(super) len: u64,
     pub(super) file: Weak<RealFile>,
 }
 
@@ -89,6 +90,17 @@ impl Directory {
             self.open_files().entry(name.to_owned()).or_insert(open_file);
         }
         result
+    }
+
+    /// Implements [`Disk::check_file`](crate::Disk::check_file).
+    pub(super) fn check_file(&self, name: &str) -> io::Result<()> {
+        // The lock keeps this process's own renames and removals from looking like a loss.
+        let open_files = self.open_files();
+        let Some(expected) = open_files.get(name) else { return Ok(()) };
+
+        let found = file_status(&self.open_file(name, OpenMode::ReadOnly)?)?;
+        let is_intact = found.id == expected.id && found.len >= expected.len;
+        if is_intact { Ok(()) } else { Err(io::ErrorKind::NotFound.into()) }
     }
 
     /// Returns the sorted names of the regular files and of the symbolic links to such files.

@@ -62,7 +62,6 @@ impl RealFile {
         write_mode: WriteMode,
     ) -> io::Result<Arc<Self>> {
         let id = file_status(&file)?.id;
-        open_files.retain(|_, open| open.file.strong_count() > 0);
         if let Some(open) = open_files.get(name)
             && open.id == id
             && let Some(file) = open.file.upgrade()
@@ -100,7 +99,8 @@ impl RealFile {
             unused_start: AtomicU64::new(u64::MAX),
             directory: Arc::clone(directory),
         });
-        open_files.insert(name.to_owned(), OpenFile { id, file: Arc::downgrade(&file) });
+        open_files
+            .insert(name.to_owned(), OpenFile { id, len: status.len, file: Arc::downgrade(&file) });
         Ok(file)
     }
 

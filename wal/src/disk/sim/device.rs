@@ -24,6 +24,8 @@ pub(super) struct Device {
     pub(super) durable_names: BTreeMap<String, u64>,
     /// The directory changes since the last directory sync, in order.
     name_changes: Vec<NameChange>,
+    /// The file that another program has deleted last, and the generation that had it open.
+    pub(super) lost: Option<(u64, String)>,
     pub(super) lie: Lie,
     pub(super) faults: Faults,
     pub(super) failing_syncs: u32,
@@ -89,6 +91,7 @@ impl Device {
             names: BTreeMap::new(),
             durable_names: BTreeMap::new(),
             name_changes: Vec::new(),
+            lost: None,
             lie: Lie::None,
             faults: Faults::default(),
             failing_syncs: 0,

@@ -22,14 +22,15 @@ impl DirectoryHandle {
         syscall(|| self.0.try_clone())
     }
 
-    /// Opens a file for reading and writing. A new file is private to its owner.
+    /// Opens a file. A new file is private to its owner.
     pub(in crate::disk) fn open_file(&self, name: &str, mode: OpenMode) -> io::Result<File> {
-        let creation = match mode {
-            OpenMode::Existing => OFlags::empty(),
-            OpenMode::New => OFlags::CREATE | OFlags::EXCL,
-            OpenMode::ExistingOrNew => OFlags::CREATE,
+        let access = match mode {
+            OpenMode::Existing => OFlags::RDWR,
+            OpenMode::ReadOnly => OFlags::RDONLY,
+            OpenMode::New => OFlags::RDWR | OFlags::CREATE | OFlags::EXCL,
+            OpenMode::ExistingOrNew => OFlags::RDWR | OFlags::CREATE,
         };
-        let flags = OFlags::RDWR | OFlags::CLOEXEC | creation;
+        let flags = access | OFlags::CLOEXEC;
         syscall(|| openat(&self.0, name, flags, Mode::RUSR | Mode::WUSR)).map(File::from)
     }
 

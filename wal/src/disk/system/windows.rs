@@ -31,7 +31,7 @@ impl DirectoryHandle {
 
     pub(in crate::disk) fn open_file(&self, name: &str, mode: OpenMode) -> io::Result<File> {
         let mut options = OpenOptions::new();
-        options.read(true).write(true);
+        options.read(true).write(mode != OpenMode::ReadOnly);
         options.create(mode == OpenMode::ExistingOrNew).create_new(mode == OpenMode::New);
         syscall(|| options.open(self.path.join(name)))
     }

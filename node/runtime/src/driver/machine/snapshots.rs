@@ -44,7 +44,7 @@ const PROBLEM_FAILURES_MIN: u32 = 60;
 /// The maximum size in bytes of an encoded snapshot that is buffered in memory. For a larger
 /// snapshot, the first encoding pass only measures the length, and a second pass writes directly to
 /// the file.
-const BUFFERED_BYTES_MAX: u64 = 32 << 20;
+pub(super) const BUFFERED_BYTES_MAX: u64 = 32 << 20;
 /// A snapshot above `BUFFERED_BYTES_MAX` is still buffered in memory if it is this many times
 /// smaller than the uncompressed state. The alternative, a second encoding pass, keeps the
 /// copy-on-write state frozen for longer. The copies that concurrent writes make in that time would
@@ -217,6 +217,11 @@ impl SnapshotManager {
     /// The last index of the newest durable snapshot, or 0 if there is none.
     pub(crate) fn index(&self) -> u64 {
         self.newest.as_ref().map_or(0, |snapshot| snapshot.meta.last.index.0)
+    }
+
+    /// The name of the newest durable snapshot's file.
+    pub(super) fn file_name(&self) -> Option<String> {
+        self.newest.as_ref().map(Snapshot::file_name)
     }
 
     /// Like [`index`](Self::index), but includes a received snapshot that is not installed, because

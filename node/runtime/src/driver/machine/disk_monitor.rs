@@ -1,4 +1,5 @@
-//! Measures the disk's space, which other programs may take at any time.
+//! Watches the disk for what other programs may do at any time: take its space, or delete the
+//! member's files.
 
 use crate::cluster::error::Size;
 use crate::driver::context::Context;
@@ -14,13 +15,16 @@ const SAMPLE_INTERVAL_MS: u64 = 1_000;
 /// because another program may write all the time.
 const DRIFT_BYTES_MAX: u64 = 1 << 20;
 
-pub(crate) struct SpaceMonitor {
+/// The name of a file that another program has deleted, replaced or truncated.
+pub(super) struct LostFile(pub(super) String);
+
+pub(crate) struct DiskMonitor {
     /// The next housekeeping collects the result, so that an idle member need not wake for it.
-    job: Option<oneshot::Receiver<Option<DiskSpace>>>,
+    job: Option<oneshot::Receiver<Result<Option<DiskSpace>, LostFile>>>,
     next_sample_ms: u64,
 }
 
-impl SpaceMonitor {
+impl DiskMonitor {
     /// Takes the first measurement on this thread, so that it precedes the first write.
     pub(crate) fn new(cx: &mut Context) -> Self {
         let space = measure(&*cx.env.disk).unwrap_or_default();
@@ -28,13 +32,19 @@ impl SpaceMonitor {
         Self { job: None, next_sample_ms: 0 }
     }
 
-    /// Publishes the latest measurement, and starts the next one if it is due.
-    pub(crate) fn advance(&mut self, cx: &mut Context, snapshot_bytes: u64) {
+    /// Publishes the latest measurement, and starts the next one if it is due. Fails if one of the
+    /// files that `needed_files` has named is lost.
+    pub(super) fn advance(
+        &mut self,
+        cx: &mut Context,
+        snapshot_bytes: u64,
+        needed_files: impl FnOnce() -> Vec<String>,
+    ) -> Result<(), LostFile> {
         if let Some(job) = &mut self.job {
             match job.try_recv() {
-                Err(TryRecvError::Empty) => return,
+                Err(TryRecvError::Empty) => return Ok(()),
                 Err(TryRecvError::Closed) => {}
-                Ok(space) => publish(cx, space, snapshot_bytes),
+                Ok(space) => publish(cx, space?, snapshot_bytes),
             }
             self.job = None;
         }
@@ -47,10 +57,26 @@ impl SpaceMonitor {
             self.job = Some(receiver);
 
             let disk = Arc::clone(&cx.env.disk);
-            let job = move || measure(&*disk).map(|space| _ = sender.send(space));
+            let names = needed_files();
+            let job = move || {
+                let sample = match names.into_iter().find(|name| is_lost(&*disk, name)) {
+                    Some(name) => Err(LostFile(name)),
+                    None => Ok(measure(&*disk)?),
+                };
+
+                // The send fails if the driver has stopped.
+                let _ = sender.send(sample);
+                Ok(())
+            };
             cx.env.disk.run(Box::new(job), Box::new(drop));
         }
+        Ok(())
     }
+}
+
+/// Other errors, such as a lack of descriptors, prove no loss. This function blocks.
+fn is_lost(disk: &dyn Disk, name: &str) -> bool {
+    disk.check_file(name).is_err_and(|error| error.kind() == io::ErrorKind::NotFound)
 }
 
 /// Returns `None` for a disk without a known size. This function blocks.
