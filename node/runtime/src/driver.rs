@@ -378,7 +378,8 @@ impl Driver {
             self.announce_commits();
         }
 
-        if !self.cx.raft.is_full() && !self.log.writer.wal().is_disk_full() {
+        let is_log_full = self.cx.raft.is_full() || self.log.writer.wal().is_disk_full();
+        if !is_log_full && !self.machine.snapshots.lacks_space(&self.cx) {
             self.log.writer.on_disk_space_available(&self.cx);
         }
 
@@ -551,9 +552,11 @@ impl Driver {
             // The housekeeping that follows collects the result.
             DiskEvent::TaskEnded => {}
             DiskEvent::Fetched(last, parts) => self.machine.snapshots.fetched = Some((last, parts)),
-            DiskEvent::ChunksStored(result) => {
-                self.machine.snapshots.on_chunks_stored(&mut self.cx, result)?
-            }
+            DiskEvent::ChunksStored(result) => self.machine.snapshots.on_chunks_stored(
+                &mut self.cx,
+                &mut self.log.writer,
+                result,
+            )?,
         }
         Ok(())
     }

@@ -1,10 +1,13 @@
 //! Tests of a follower that was down. It catches up from the log if the log reaches back far
 //! enough, and otherwise from a streamed snapshot, whose transfer resumes after a link failure.
 
+use crate::DiskState;
 use crate::store::{Command, Store};
 use crate::testing::{Cluster, Counter, MemoryNetwork, is_connected, wait_for_status, wait_until};
 use bytes::Bytes;
 use holm_raft_core::split_mix;
+use std::time::Duration;
+use tokio::time::sleep;
 
 const VALUES: u64 = 16;
 const VALUE_BYTES: u64 = 64 << 10;
@@ -50,7 +53,7 @@ async fn throttled_snapshot_is_sent_once() {
     let cluster = start_transfer().await;
     wait_for_status(&cluster[3], |status| status.snapshot > VALUES).await;
     // Duplicates would still be queued behind the last chunk.
-    tokio::time::sleep(std::time::Duration::from_secs(6)).await;
+    sleep(Duration::from_secs(6)).await;
     check_transfer(&cluster, STATE_BYTES * 13 / 10).await;
 }
 
@@ -61,7 +64,7 @@ async fn throttled_snapshot_has_configured_rate() {
     wait_until(async || received() >= VALUE_BYTES).await;
 
     let before = received();
-    tokio::time::sleep(std::time::Duration::from_secs(8)).await;
+    sleep(Duration::from_secs(8)).await;
     let kib_per_second = (received() - before) / 8 / 1024;
     assert!((56..=72).contains(&kib_per_second), "{kib_per_second} KiB/s instead of 64");
 }
@@ -79,6 +82,27 @@ async fn interrupted_snapshot_transfer_resumes() {
     }
     // A transfer that restarted after each failure would take 1.7 times the state's size.
     check_transfer(&cluster, STATE_BYTES * 14 / 10).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn follower_without_room_is_full_and_only_probed() {
+    let cluster = start_transfer().await;
+    let used_bytes = cluster.disk(3).attach().used_bytes().unwrap();
+    cluster.disk(3).set_capacity(used_bytes + STATE_BYTES / 2);
+    wait_for_status(&cluster[3], |status| status.disk.state == DiskState::Full).await;
+
+    // Over the same time, the other follower gets only heartbeats.
+    sleep(Duration::from_secs(5)).await;
+    let leader = cluster[3].status_now().leader.unwrap();
+    let received = || [3, 3 - leader].map(|id| cluster.network.received_bytes(id));
+    let before = received();
+    sleep(Duration::from_secs(20)).await;
+    let [full, idle] = [0, 1].map(|index| received()[index] - before[index]);
+    assert!(full < idle * 12 / 10, "{full} bytes, and {idle} for an idle follower");
+
+    cluster.disk(3).set_capacity(u64::MAX);
+    wait_for_status(&cluster[3], |status| status.disk.state == DiskState::Ok).await;
+    check_transfer(&cluster, 2 * STATE_BYTES).await;
 }
 
 #[tokio::test(start_paused = true)]

@@ -5,12 +5,13 @@ use super::with_courier;
 use crate::client::{ClientRequest, ClientResponse};
 use crate::commands::client::{NOT_HOLM_ERROR, check_status};
 use crate::commands::{ClientArgs, Failure, Output, StdoutWriter, print, print_error};
+use holm_raft_core::Backoff;
 use std::time::Duration;
 use tokio::time::sleep;
 
 /// The interval between checks that standard output is still open.
 const STDOUT_POLL_INTERVAL: Duration = Duration::from_millis(500);
-/// The pause after all endpoints have failed.
+/// The shortest pause after all endpoints have failed.
 const OUTAGE_PAUSE: Duration = Duration::from_millis(500);
 
 /// Runs `holm kv watch`: prints key changes from any available member, until standard output is
@@ -68,8 +69,9 @@ async fn poll_through_outage(
         result => return result,
     }
 
+    let mut backoff = Backoff::NEW;
     loop {
-        sleep(OUTAGE_PAUSE).await;
+        sleep(backoff.next_pause(OUTAGE_PAUSE)).await;
         if let Ok(response) = client_args.long_poll(request).await {
             return Ok(response);
         }

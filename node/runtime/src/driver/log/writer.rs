@@ -336,9 +336,8 @@ impl LogWriter {
         health.stalled_ms = is_stalled.then_some(waited_ms);
     }
 
-    /// Records that the log has refused a write because the disk is full, and logs the first
-    /// refusal.
-    fn on_disk_full(&mut self, cx: &Context, error: &str) {
+    /// Records that a write or the leader's snapshot has found no space, and logs the first time.
+    pub(crate) fn on_disk_full(&mut self, cx: &Context, error: &str) {
         let health = &mut self.disk_health;
         if !health.is_full() {
             // After a start on a full disk, no tick may have read the clock yet.
@@ -347,7 +346,7 @@ impl LogWriter {
             tracing::warn!(
                 node = cx.config.node,
                 error,
-                "no space for the log; this member refuses proposals until space is freed"
+                "the disk is full; this member refuses proposals until space is freed"
             );
         }
     }

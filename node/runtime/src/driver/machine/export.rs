@@ -20,14 +20,15 @@ use crate::messages::control::CallError;
 use crate::state::applier::StateCopy;
 use crate::state::views::JobControl;
 use crate::storage::export::Export;
-use holm_raft_core::{Index, NodeId, SnapshotMeta, bug};
+use holm_raft_core::{Backoff, Index, NodeId, SnapshotMeta, bug};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
-/// The number of ticks before a failed export is tried again.
-const RETRY_TICKS: u64 = if cfg!(madsim) { 50 } else { 1_000 };
-/// The time for which a failed export is reported, in milliseconds. A former leader does not retry.
-const FAILURE_MS: u64 = 60_000;
+/// The shortest pause before a failed export is tried again.
+const RETRY_PAUSE: Duration = Duration::from_millis(if cfg!(madsim) { 500 } else { 10_000 });
+/// The shortest time for which a failed export is reported. A former leader does not retry.
+const FAILURE_LIFETIME: Duration = Duration::from_mins(1);
 /// The time without a write after which `save` counts as hung, unless it is known to take longer.
 /// Many databases copy themselves to a file before the first write. A false alarm costs a change of
 /// leader and a second copy, whereas a late one only delays a member that is already behind.
@@ -51,7 +52,9 @@ pub(crate) struct Exporter {
     same_index_at: u64,
     /// The earliest tick for the next export, or 0 unless the latest export has failed.
     retry_at: u64,
-    /// The tick and the reason of the latest failure.
+    /// Each attempt may write the whole database.
+    backoff: Backoff,
+    /// The tick until which the latest failure is reported, and its reason.
     failure: Option<(u64, String)>,
     control: JobControl,
     /// The tick at which the running export started or last wrote.
@@ -145,8 +148,8 @@ impl Exporter {
         }
 
         bug!(FailedSaveIgnored => return None);
-        let (failed_at, reason) = self.failure.as_ref()?;
-        (elapsed_ms(*failed_at) < FAILURE_MS).then_some(reason.as_str())
+        let (expires_at, reason) = self.failure.as_ref()?;
+        (cx.ticks() < *expires_at).then_some(reason.as_str())
     }
 
     /// Whether a requested export waits for a new log entry.
@@ -203,12 +206,17 @@ impl Exporter {
         self.state = match result {
             Ok(export) => {
                 self.retry_at = 0;
+                self.backoff = Backoff::NEW;
                 self.failure = None;
                 ExportState::Ready(Arc::new(export))
             }
             Err(error) => {
-                self.failure = Some((cx.ticks(), error));
-                self.retry_at = cx.ticks() + RETRY_TICKS;
+                let pause = self.backoff.next_pause(RETRY_PAUSE);
+                self.retry_at = cx.schedule.tick_after(pause);
+
+                // The report must last until the next attempt has ended.
+                let lifetime = FAILURE_LIFETIME.max(2 * pause);
+                self.failure = Some((cx.schedule.tick_after(lifetime), error));
                 ExportState::Idle
             }
         };

@@ -22,25 +22,25 @@ use bytes::Bytes;
 use holm_raft_core::limit::{self, Limit};
 use holm_raft_core::probe::{self, Probe};
 use holm_raft_core::{
-    Body, Chunk, EntryId, Index, Input, MemberId, Message, NodeId, Outbound, SnapshotId,
+    Backoff, Body, Chunk, EntryId, Index, Input, MemberId, Message, NodeId, Outbound, SnapshotId,
     SnapshotMeta, Term, bug,
 };
 use holm_wal::{Job, Snapshot, Snapshots};
 use std::collections::BTreeMap;
 use std::io::{self, ErrorKind};
 use std::sync::Arc;
+use std::time::Duration;
 use tokio::sync::oneshot;
 
-/// The number of ticks before a snapshot that did not fit on the disk is retried.
-const RETRY_TICKS: u64 = 100;
-/// The number of ticks before a snapshot that did not fit into the address space is retried.
-const RETRY_UNMAPPED_TICKS: u64 = 1_000;
-/// The number of ticks before the next snapshot attempt, after an encoded snapshot has failed the
-/// check that it can be decoded. By then, the state may no longer contain the offending value.
-const RETRY_UNREADABLE_TICKS: u64 = 6_000;
-/// The number of consecutive snapshots without space that are a problem. With the default tick,
-/// they take a minute on a full disk.
-const PROBLEM_FAILURES_MIN: u32 = 60;
+/// The shortest pause before a snapshot that did not fit on the disk is retried.
+const RETRY_PAUSE: Duration = Duration::from_secs(1);
+/// The same for a snapshot that did not fit into the address space.
+const RETRY_UNMAPPED_PAUSE: Duration = Duration::from_secs(10);
+/// The pause after an encoded snapshot has failed the check that it can be decoded. By then, the
+/// state may no longer contain the offending value.
+const RETRY_UNREADABLE_PAUSE: Duration = Duration::from_mins(1);
+/// The time after which snapshots that keep failing are a problem.
+const PROBLEM_DELAY: Duration = Duration::from_mins(1);
 /// The maximum size in bytes of an encoded snapshot that is buffered in memory. For a larger
 /// snapshot, the first encoding pass only measures the length, and a second pass writes directly to
 /// the file.
@@ -65,8 +65,8 @@ pub(crate) struct SnapshotManager {
     save_state: SaveState,
     /// The earliest tick for the next snapshot, after a failed attempt.
     retry_at: u64,
-    /// The number of failed snapshots since the last successful one.
-    failures: u32,
+    /// Each attempt may encode the whole state.
+    backoff: Backoff,
     /// The state version of this process's last snapshot, if that omitted the fields of later ones.
     partial_version: Option<u32>,
     /// Why snapshots keep failing, and the remedy.
@@ -74,6 +74,8 @@ pub(crate) struct SnapshotManager {
     /// Chunks from the leader that wait to be written. The Raft core bounds their number.
     incoming: Vec<Chunk>,
     store: StoreJob,
+    /// The last index of the leader's snapshot, if its latest chunk has found no space.
+    unstored_index: Option<Index>,
     /// The snapshot that is being sent to each follower. A transfer keeps its snapshot until it
     /// completes, even if a newer snapshot exists.
     outgoing: BTreeMap<NodeId, OutgoingSnapshot>,
@@ -175,11 +177,12 @@ impl SnapshotManager {
             is_verifying: false,
             save_state: SaveState::Idle,
             retry_at: 0,
-            failures: 0,
+            backoff: Backoff::NEW,
             partial_version: None,
             problem: None,
             incoming: Vec::new(),
             store: StoreJob::Idle,
+            unstored_index: None,
             outgoing: BTreeMap::new(),
             requests: Vec::new(),
             exporter: (state_kind == StateKind::Database).then(Exporter::default),
@@ -603,24 +606,24 @@ impl SnapshotManager {
     /// disk space or memory, or an undecodable state, schedules a retry. Any other error stops the
     /// member.
     fn schedule_retry(&mut self, cx: &Context, error: &io::Error) -> Result<(), Stop> {
-        let (ticks, failure) = match error.kind() {
-            ErrorKind::InvalidData => (RETRY_UNREADABLE_TICKS, Error::Encode(error.to_string())),
-            ErrorKind::StorageFull | ErrorKind::QuotaExceeded => (RETRY_TICKS, Error::DiskFull),
+        let (pause_min, failure) = match error.kind() {
+            ErrorKind::InvalidData => (RETRY_UNREADABLE_PAUSE, Error::Encode(error.to_string())),
+            ErrorKind::StorageFull | ErrorKind::QuotaExceeded => (RETRY_PAUSE, Error::DiskFull),
             // The file can't be mapped. Stopping would prevent the deletions that free memory.
             ErrorKind::OutOfMemory => {
-                (RETRY_UNMAPPED_TICKS, Error::Busy { limit: Limit::AddressSpace.name() })
+                (RETRY_UNMAPPED_PAUSE, Error::Busy { limit: Limit::AddressSpace.name() })
             }
             _ => return Err(save_failure(error)),
         };
 
-        // A lost database stays unusable until its fetched replacement is saved, so retry soon.
-        self.retry_at = cx.ticks() + if self.fetched.is_some() { RETRY_TICKS } else { ticks };
-
         for (_, reply) in self.requests.drain(..) {
             let _ = reply.send(Err(failure.clone()));
         }
-
         self.report_failure(cx, error);
+
+        // A lost database stays unusable until its fetched replacement is saved, so retry soon.
+        let pause_min = if self.fetched.is_some() { RETRY_PAUSE } else { pause_min };
+        self.retry_at = cx.schedule.tick_after(self.backoff.next_pause(pause_min));
         Ok(())
     }
 
@@ -637,24 +640,24 @@ impl SnapshotManager {
 
         // Space may return by itself, but a state that can't be encoded needs another build.
         let is_unencodable = error.kind() == ErrorKind::InvalidData;
+        let is_first = self.backoff == Backoff::NEW;
         let node = cx.config.node;
-        if self.failures == 0 && is_unencodable {
+        if is_first && is_unencodable {
             tracing::error!(
                 node,
                 "the log cannot be compacted until a snapshot succeeds: {reason}"
             );
-        } else if self.failures == 0 {
+        } else if is_first {
             tracing::warn!(node, "{reason}");
         }
 
-        self.failures = self.failures.saturating_add(1);
-        if is_unencodable || self.failures >= PROBLEM_FAILURES_MIN {
+        if is_unencodable || self.backoff.waited() >= PROBLEM_DELAY {
             self.problem = Some(reason);
         }
     }
 
     fn forget_failures(&mut self) {
-        self.failures = 0;
+        self.backoff = Backoff::NEW;
         self.problem = None;
     }
 
@@ -677,13 +680,12 @@ impl SnapshotManager {
     pub(crate) fn on_chunks_stored(
         &mut self,
         cx: &mut Context,
+        log: &mut LogWriter,
         result: io::Result<()>,
     ) -> Result<(), Stop> {
         result.map_err(|error| receive_failure(&error))?;
         let store = std::mem::replace(&mut self.store, StoreJob::Idle);
-        if let Some(reason) = self.files.take_abort_reason() {
-            tracing::warn!(node = cx.config.node, "discarded the leader's snapshot: {reason}");
-        }
+        self.report_abort(cx, log);
 
         // The completed job has either renamed a complete file (`Finishing`) or stored chunks.
         // `stored` below is the number of bytes on disk, or `None` if the transfer was aborted.
@@ -710,6 +712,25 @@ impl SnapshotManager {
         // Add no chunks, but start a job for those that were queued in the meantime.
         self.store_chunks(cx, Vec::new());
         Ok(())
+    }
+
+    /// Reports why the leader's snapshot was discarded, if it was. A member without room for that
+    /// snapshot can store no entry either, so its disk counts as full.
+    fn report_abort(&mut self, cx: &Context, log: &mut LogWriter) {
+        let transfer = self.files.transfer_progress().filter(|_| self.files.transfer_lacks_space());
+        self.unstored_index = transfer.map(|(snapshot, _)| snapshot.last.index);
+
+        let Some(reason) = self.files.take_abort_reason() else { return };
+        if self.unstored_index.is_some() {
+            log.on_disk_full(cx, &reason);
+        } else {
+            tracing::warn!(node = cx.config.node, "discarded the leader's snapshot: {reason}");
+        }
+    }
+
+    /// Whether this member needs a snapshot that does not fit. Another leader may send entries.
+    pub(crate) fn lacks_space(&self, cx: &Context) -> bool {
+        self.unstored_index.is_some_and(|index| cx.raft.status_summary().committed < index)
     }
 
     /// Makes the completely received snapshot of the leader the newest one, and returns it. The

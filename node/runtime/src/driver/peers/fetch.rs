@@ -21,7 +21,7 @@ use crate::messages::control::{Call, CallError, FetchRequest};
 use crate::state::system::SharedState;
 use crate::storage::export::{CHUNK_BYTES_MAX, checksum, decode_chunk};
 use bytes::Bytes;
-use holm_raft_core::{NodeId, SnapshotId, bug};
+use holm_raft_core::{Backoff, NodeId, SnapshotId, bug};
 use holm_state::durable::spool::Spool;
 use std::io::{self, Write};
 use std::sync::Arc;
@@ -42,7 +42,7 @@ const TIMEOUT_FACTOR: u32 = 3;
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
 /// The shortest time without data after which another source is tried.
 const PAUSE_MIN: Duration = Duration::from_secs(4);
-/// The pause after a failure of the local disk.
+/// The shortest pause after a failure of the local disk, which wastes a whole download.
 const DISK_PAUSE: Duration = Duration::from_secs(10);
 const MICROS_PER_SECOND: u64 = 1_000_000;
 
@@ -116,7 +116,8 @@ impl Fetch {
         status: watch::Receiver<Status>,
         events: mpsc::UnboundedSender<DiskEvent>,
     ) {
-        while self.wait(sleep(RETRY_PAUSE)).await.is_some() {
+        let mut backoff = Backoff::NEW;
+        while self.wait(sleep(backoff.next_pause(RETRY_PAUSE))).await.is_some() {
             let Status { node, leader, mut members, .. } = status.borrow().clone();
             members.sort_by_key(|member| Some(member.node) != leader);
 
@@ -130,7 +131,7 @@ impl Fetch {
                     }
                     Some(Err(error)) => {
                         tracing::warn!(node, "the copy of the database can't be stored: {error}");
-                        self.wait(sleep(DISK_PAUSE)).await;
+                        self.wait(sleep(backoff.next_pause(DISK_PAUSE))).await;
                     }
                     None => {}
                 }

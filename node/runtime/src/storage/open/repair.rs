@@ -12,15 +12,15 @@ use crate::storage::island::publish_island_addresses;
 use crate::storage::links::{
     Links, addresses_from_file, configured_peers, peers_from_file, transport_config,
 };
-use holm_raft_core::{Configuration, Entry, EntryId, Index, MemberId, NodeId, bug};
+use holm_raft_core::{Backoff, Configuration, Entry, EntryId, Index, MemberId, NodeId, bug};
 use holm_transport::{Epoch, Inbound, Peer, Transport};
 use holm_wal::{Disk, Error, Proof, Repair, Wal};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 use std::time::Duration;
-use tokio::time::MissedTickBehavior;
+use tokio::time::{Instant, sleep_until};
 
-/// The interval at which repair requests are repeated.
+/// The shortest interval at which repair requests are repeated.
 const REQUEST_INTERVAL: Duration = Duration::from_millis(500);
 /// The maximum number of entry bytes that are buffered from one peer.
 const OFFERED_BYTES_MAX: u64 = 256 << 20;
@@ -149,8 +149,8 @@ async fn fetch_missing_entries(
     disk: &dyn Disk,
 ) -> Result<Repaired, OpenError> {
     let (transport, inbound) = links;
-    let mut ticker = tokio::time::interval(REQUEST_INTERVAL);
-    ticker.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut backoff = Backoff::NEW;
+    let mut request_at = Instant::now();
     let mut offers: BTreeMap<MemberId, OfferedEntries> = BTreeMap::new();
     let mut peers_without_entries = BTreeSet::new();
 
@@ -158,11 +158,18 @@ async fn fetch_missing_entries(
         let event = tokio::select! {
             biased;
             event = inbound.recv() => event,
-            _ = ticker.tick() => {
+            () = sleep_until(request_at) => {
                 request_entries(transport, nodes, &offers, &missing);
+                request_at = Instant::now() + backoff.next_pause(REQUEST_INTERVAL);
                 continue;
             }
         };
+
+        // A new peer may have the entries, and one that has offered a part has more.
+        if matches!(event, Some(Inbound::Up { .. })) || !offers.is_empty() {
+            backoff = Backoff::NEW;
+            request_at = request_at.min(Instant::now() + REQUEST_INTERVAL);
+        }
 
         // A note is a control message.
         let Some(Inbound::Note { from, note: message }) = event else { continue };
