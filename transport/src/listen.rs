@@ -1,13 +1,13 @@
 //! Listening addresses, for peers and for HTTP.
 //!
-//! A member listens on its own host name, so that members with different names can share a machine
-//! and a port. That name may be no address to listen on: Debian and Ubuntu resolve it to 127.0.1.1,
-//! and behind NAT it resolves to the gateway. The member then listens on all interfaces.
+//! A listener binds the address that its name resolves to, so that members with different names can
+//! share a machine and a port. The one exception is a member's own name on Debian and Ubuntu, which
+//! resolve it to 127.0.1.1. A name that fails to resolve never widens a listener.
 
 #[cfg(not(madsim))]
 use socket2::{Domain, Socket, Type};
 use std::io;
-use std::net::{Ipv4Addr, SocketAddr, ToSocketAddrs, UdpSocket};
+use std::net::{Ipv4Addr, SocketAddr, ToSocketAddrs};
 use tokio::net::TcpListener;
 
 /// The host that stands for all IPv4 and IPv6 interfaces.
@@ -15,38 +15,14 @@ const ALL_INTERFACES: &str = "*";
 /// The address that Debian and Ubuntu give to a machine's own name.
 const DEBIAN_LOOPBACK: Ipv4Addr = Ipv4Addr::new(127, 0, 1, 1);
 
-/// Returns the address to bind in place of `address`, whose host is the member's own name. The
-/// result may stand for all interfaces, so the listener must authenticate its connections.
+/// Returns `address`, or its port on all interfaces if Debian has mapped its name to loopback. The
+/// listener must therefore authenticate its connections.
 ///
 /// # Errors
 /// A name that does not resolve is reported as `NotFound`.
-pub async fn for_own_name(address: &str) -> io::Result<String> {
-    let addresses = resolve(address).await?;
-    if !addresses.iter().any(is_local) {
-        // An interface of a private network that is not up yet looks the same as NAT.
-        tracing::warn!(
-            "{address} is no address of this machine, so the member listens on all interfaces; \
-             behind NAT, write `*` as the host, and otherwise write the IP address"
-        );
-    } else if needs_all_interfaces(&addresses) {
-        tracing::info!("{address} names no single network interface; listening on all");
-    } else {
-        return Ok(address.to_owned());
-    }
-    Ok(address_for(address))
-}
-
-fn is_local(address: &SocketAddr) -> bool {
-    let mut any_port = *address;
-    any_port.set_port(0);
-    UdpSocket::bind(any_port).is_ok()
-}
-
-/// Returns whether others may miss a listener that binds one of a name's `addresses`.
-fn needs_all_interfaces(addresses: &[SocketAddr]) -> bool {
-    let mut external = addresses.iter().map(SocketAddr::ip).filter(|ip| !ip.is_loopback());
-    let first = external.next();
-    addresses.iter().any(is_debian_loopback) || external.any(|other| Some(other) != first)
+pub async fn widen_debian_name(address: &str) -> io::Result<String> {
+    let is_debian = resolve(address).await?.iter().any(is_debian_loopback);
+    Ok(if is_debian { address_for(address) } else { address.to_owned() })
 }
 
 fn is_debian_loopback(address: &SocketAddr) -> bool {
@@ -179,15 +155,14 @@ mod tests {
         }
     }
 
-    #[test]
-    fn name_needs_all_interfaces_on_debian_or_with_several_addresses() {
-        let [local, debian, v4, v6] =
-            ["127.0.0.1:1", "127.0.1.1:1", "203.0.113.213:1", "[2001:db8::1]:1"]
-                .map(|text| text.parse().unwrap());
-        assert!(is_local(&local) && !is_local(&v4));
-
-        assert!(!needs_all_interfaces(&[local]) && !needs_all_interfaces(&[v4, v4]));
-        assert!(needs_all_interfaces(&[debian]) && needs_all_interfaces(&[v6, v4]));
+    /// These spellings of IPv4 addresses count as names, and resolve without a name server.
+    #[tokio::test]
+    #[cfg(unix)]
+    async fn only_the_debian_address_stands_for_all_interfaces() {
+        assert_eq!(widen_debian_name("0x7f.0.1.1:1").await.unwrap(), "*:1");
+        for kept in ["0x7f.0.0.2:1", "0xcb.0.113.213:1", "127.0.1.1:1"] {
+            assert_eq!(widen_debian_name(kept).await.unwrap(), kept);
+        }
     }
 
     #[test]

@@ -270,10 +270,7 @@ impl Admin {
         if self.is_auth_off || !listen::is_own_name(&self.http, self.peer_address.as_deref()) {
             return listen::bind(&self.http).await;
         }
-
-        // Probes need the API at once, so it can't wait until the name resolves.
-        let address = listen::for_own_name(&self.http).await;
-        listen::bind(&address.unwrap_or_else(|_| listen::address_for(&self.http))).await
+        listen::bind(&listen::widen_debian_name(&self.http).await?).await
     }
 
     /// Logs the listener's address, and advertises the web page to the other members.
@@ -352,8 +349,8 @@ fn host(address: &str) -> &str {
 pub(crate) fn bind_error(key: &str, address: &str, error: &io::Error) -> String {
     let hint = match error.kind() {
         ErrorKind::AddrInUse => "stop the process that uses the port, or choose another port",
-        ErrorKind::AddrNotAvailable => {
-            "use an address of this machine, or 0.0.0.0 for all interfaces"
+        ErrorKind::AddrNotAvailable | ErrorKind::NotFound => {
+            "use an address of this machine, or the host `*` for all interfaces"
         }
         ErrorKind::PermissionDenied => {
             "choose a port of 1024 or above, or grant permission to bind this one"

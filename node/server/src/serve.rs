@@ -131,7 +131,7 @@ async fn run_member(
     let thread = thread
         .map_err(|error| ServeError::Start(format!("can't start the member thread: {error}")))?;
 
-    let peer_address = config.listen.clone();
+    let only_dials = config.listen.is_none();
     let has_tls = config.serving.tls.is_some();
     let routing = config.serving.points.clone();
     let mut config = config.into_config(bootstrap.start());
@@ -155,7 +155,15 @@ async fn run_member(
     let node_or_stopped = open(&thread, builder, &storage, &listener, admin, stop.clone()).await?;
     let Some(node) = node_or_stopped else { return Ok(()) };
     node.handle().update_report(|report| report.data_directories = data_directories.paths);
-    log_addresses(&node, peer_address.as_deref());
+    if node.is_witness() {
+        tracing::info!(
+            "member {} is the witness: it relays and votes, and holds no data",
+            node.id()
+        );
+    }
+    if only_dials {
+        tracing::info!("member {} only dials: it does not listen for members", node.id());
+    }
     admin.announce(node.handle(), &listener);
 
     // `with_history` starts recording samples for the charts on the web page.
@@ -203,18 +211,6 @@ async fn warn_of_unlisted_member(node: &Node<Store>, topology: &Topology) -> Inf
          remove --bootstrap-if-empty"
     );
     std::future::pending().await
-}
-
-fn log_addresses(node: &Node<Store>, peer_address: Option<&str>) {
-    let member_id = node.id();
-    if node.is_witness() {
-        tracing::info!("member {member_id} is the witness: it relays and votes, and holds no data");
-    }
-
-    match peer_address {
-        Some(address) => tracing::info!("member {member_id} is listening for members on {address}"),
-        None => tracing::info!("member {member_id} only dials: it does not listen for members"),
-    }
 }
 
 /// Opens the node, or returns `None` if shutdown is requested first. A member with a corrupt log

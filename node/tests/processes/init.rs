@@ -138,7 +138,8 @@ fn init_accepts_member_addresses() {
 #[test]
 fn init_gives_named_members_separate_listeners() {
     let root = temp_dir();
-    run_ok(root.path(), "init --tls --address m1 --address m2 --dir new");
+    run_ok(root.path(), "init --tls --site a=m1 --site b=m2 --witness w --dir new");
+    assert_eq!(load(&root.path().join("new"), 3).listen.as_deref(), Some("*:7600"));
     for id in 1..=2 {
         let config = load(&root.path().join("new"), id);
         assert_eq!(config.listen, Some(format!("m{id}:7600")));
@@ -153,7 +154,7 @@ fn init_creates_sites_and_witness() {
     assert!(out.contains("Member 5 is the witness") && !out.contains("warning"), "{out}");
     let witness = load(&root.path().join("new"), 5);
     assert_eq!(witness.topology.witness().map(|member| member.id), Some(5));
-    assert_eq!((witness.listen.as_deref(), &*witness.http), (Some("w:7600"), "127.0.0.1:7680"));
+    assert_eq!((witness.listen.as_deref(), &*witness.http), (Some("*:7600"), "127.0.0.1:7680"));
     let may_dial = [(1, 2), (1, 5), (1, 3), (5, 1)].map(|(a, b)| witness.topology.may_dial(a, b));
     assert_eq!(may_dial, [true, true, false, false]);
     let own_files = files(&root.path().join("new/node5")).into_iter().map(|(path, _)| path);

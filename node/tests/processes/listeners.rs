@@ -1,4 +1,4 @@
-//! The interfaces on which a member listens if its own name resolves to 127.0.1.1, as on Debian.
+//! The interfaces on which a member listens if a listener has the member's own name.
 
 use crate::security::{entry, new_token};
 use crate::support::{Run, free_address, holm};
@@ -39,5 +39,35 @@ fn own_name_on_loopback_is_widened_only_with_authentication() {
         for address in addresses {
             assert_eq!(TcpStream::connect(&address).is_ok(), is_widened, "{address}");
         }
+    }
+}
+
+#[test]
+fn own_name_without_local_address_fails_the_start() {
+    // The first name resolves to an address for documentation. The second has an empty label, so
+    // it fails to resolve without a query.
+    for (key, name) in [("listen", "0xcb.0.113.213"), ("http", "0xcb.0.113.213"), ("http", "a..b")]
+    {
+        let root = tempfile::tempdir().unwrap();
+        holm("init --tls --dir new --address north").current_dir(&root).ok();
+        let topology = root.path().join("new/topology.toml");
+        let text = std::fs::read_to_string(&topology).unwrap();
+        std::fs::write(topology, text.replace("north", name)).unwrap();
+
+        let address = |own_key| {
+            let free = free_address();
+            if own_key == key { free.replace("127.0.0.1", name) } else { free }
+        };
+        let flags = format!("--listen {} --http {}", address("listen"), address("http"));
+        let mut serve = holm(&format!("serve --config new/node1/holm.toml --bootstrap {flags}"));
+        let mut member = serve.current_dir(&root).stderr(Stdio::piped()).background();
+
+        let log = BufReader::new(member.0.stderr.take().unwrap()).lines();
+        let is_outcome = |line: &String| line.contains("listen on") || line.contains("for HTTP");
+        let outcome = log.map(Result::unwrap).find(is_outcome).unwrap();
+        assert!(outcome.contains(&format!("{key}: can't listen on {name}:")), "{outcome}");
+
+        // The systemd unit repeats the start after this exit code.
+        assert_eq!(member.0.wait().unwrap().code(), Some(1));
     }
 }

@@ -9,7 +9,7 @@ use holm_runtime::cluster::topology::{Island, Member, Topology, with_port};
 use holm_runtime::config::access_settings::AccessSettings;
 use holm_runtime::config::security::Security;
 use holm_runtime::config::setup::{
-    HTTP_PORT, choose_island, create_credentials, replace_private_file,
+    HTTP_PORT, choose_island, create_credentials, default_listen_address, replace_private_file,
 };
 use holm_runtime::config::{Config, Storage};
 use holm_runtime::handle::fetch_access_rules;
@@ -76,7 +76,7 @@ pub(super) struct JoinArgs {
     /// 7600]
     #[arg(long, value_name = "HOST:PORT", value_parser = parse_member_address)]
     address: Option<String>,
-    /// Address to listen on [default: --address]
+    /// Address to listen on [default: --address, with * in place of a witness's host name]
     #[arg(
         long,
         value_name = "HOST:PORT",
@@ -157,7 +157,7 @@ pub(super) async fn run(args: &JoinArgs) -> Result<(), Failure> {
     };
 
     let notice = if is_witness { WITNESS_NOTICE } else { "" };
-    let mut text = format!("{notice}{}", render_config(args, &storage_line, &access));
+    let mut text = format!("{notice}{}", render_config(args, &config, &storage_line, &access));
     // `proxy_login` is `Some` if there is a proxy, which may or may not need credentials.
     if let Some(credentials) = proxy_login {
         text += &args.outbound.save(&args.dir, credentials.as_ref())?;
@@ -253,14 +253,19 @@ fn write_error(path: &Path, error: &std::io::Error) -> String {
 }
 
 /// Returns the contents of the new member's `holm.toml`. `storage` is one of its lines.
-fn render_config(args: &JoinArgs, storage: &str, access: &AccessSettings) -> String {
+fn render_config(
+    args: &JoinArgs,
+    config: &Config,
+    storage: &str,
+    access: &AccessSettings,
+) -> String {
     let links = if args.insecure { "insecure = true" } else { ENCRYPTED_LINKS_TOML };
     let files = format!("topology = \"topology.toml\"\n{links}\n{storage}");
-    let addresses = choose_listeners(args, access);
+    let addresses = choose_listeners(args, config, access);
     config_text(&args.ticket.cluster, args.ticket.node, &files, &addresses)
 }
 
-fn choose_listeners(args: &JoinArgs, access: &AccessSettings) -> ListenAddresses {
+fn choose_listeners(args: &JoinArgs, config: &Config, access: &AccessSettings) -> ListenAddresses {
     // A member recognizes only its advertised name as this machine's when it starts.
     let is_other_name = !listen::is_own_name(&args.http, args.address.as_deref());
     let http = if is_other_name && access.has_authentication && listen::is_debian_name(&args.http) {
@@ -268,5 +273,7 @@ fn choose_listeners(args: &JoinArgs, access: &AccessSettings) -> ListenAddresses
     } else {
         args.http.clone()
     };
-    ListenAddresses { listen: args.listen.clone().or_else(|| args.address.clone()), http }
+
+    let default = config.topology.member(config.node).and_then(default_listen_address);
+    ListenAddresses { listen: args.listen.clone().or(default), http }
 }

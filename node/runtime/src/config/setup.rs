@@ -7,7 +7,7 @@ use crate::config::Config;
 use crate::config::secrets::{load_security, read_private_file};
 use crate::config::security::Security;
 pub use holm_state::fs::sync_directory;
-use holm_transport::{KeyPair, PrivateKey, Proxy, Secret};
+use holm_transport::{KeyPair, PrivateKey, Proxy, Secret, listen};
 use std::fmt::Write as _;
 use std::fs::{DirBuilder, File};
 use std::io::{self, Write as _};
@@ -81,7 +81,7 @@ impl Setup {
         private_directory_builder().create(&temporary)?;
 
         let addresses = |member: &Member| ListenAddresses {
-            listen: member.address.clone(),
+            listen: default_listen_address(member),
             http: default_http_address(&self.topology, member),
         };
         // The empty string adds no extra settings to the members' configuration files.
@@ -327,6 +327,14 @@ pub fn toml_string(text: &str) -> String {
     }
     quoted.push('"');
     quoted
+}
+
+/// Returns the address on which a member listens for its peers, unless it only dials. A witness is
+/// often behind NAT, where its name resolves to the gateway, so it gets all interfaces for a name.
+#[must_use]
+pub fn default_listen_address(member: &Member) -> Option<String> {
+    let address = member.address.as_deref()?;
+    Some(if member.is_witness() { listen::address_for(address) } else { address.to_owned() })
 }
 
 /// Returns a member's default HTTP address. The address is on loopback, because the HTTP API has no

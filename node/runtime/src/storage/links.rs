@@ -213,7 +213,7 @@ async fn bind_listener(
         Some(Listen::Address(address)) => address,
     };
 
-    // Files of 0.1.5 have `*` in place of a host name, which a custom network can't bind.
+    // A file may have `*` in place of the host name, which a custom network can't bind.
     let has_wildcard = env.network.accepts_wildcard_host();
     let advertised =
         config.topology.member(config.node).and_then(|member| member.address.as_deref());
@@ -246,7 +246,7 @@ async fn bind_listener(
 struct DeferredListener {
     node: u64,
     address: String,
-    /// Whether all interfaces may stand in for the host name.
+    /// Whether 127.0.1.1 stands for all interfaces.
     may_widen: bool,
     network: Arc<dyn Network>,
     bound: Option<Listener>,
@@ -257,12 +257,15 @@ impl DeferredListener {
     fn bind(&self) -> BoxFuture<'static, Listener> {
         let network = Arc::clone(&self.network);
         let mut address = self.address.clone();
-        let may_widen = self.may_widen;
+        let Self { node, may_widen, .. } = *self;
         Box::pin(async move {
             if may_widen {
-                address = listen::for_own_name(&address).await?;
+                address = listen::widen_debian_name(&address).await?;
             }
-            network.listen(&address).await
+
+            let listener = network.listen(&address).await?;
+            tracing::info!("member {node} is listening for members on {address}");
+            Ok(listener)
         })
     }
 
@@ -270,10 +273,7 @@ impl DeferredListener {
     async fn wait_until_bound(&mut self) -> Result<&mut Listener, Error> {
         while self.bound.is_none() {
             match self.bind().await {
-                Ok(listener) => {
-                    tracing::info!(node = self.node, "listening for members on {}", self.address);
-                    self.bound = Some(listener);
-                }
+                Ok(listener) => self.bound = Some(listener),
                 Err(error) if error.kind() == ErrorKind::NotFound => sleep(RESOLVE_INTERVAL).await,
                 // The caller logs the error and retries.
                 Err(error) => return Err(error),

@@ -55,7 +55,7 @@ pub enum OpenError {
     #[error("{0}")]
     State(String),
     /// The address for connections from peers cannot be bound.
-    #[error("listening on {address} failed ({source}); is another node running there?")]
+    #[error("listening on {address} failed ({source}); use a free port of this machine")]
     Listen {
         /// The listen address.
         address: String,

@@ -5,8 +5,8 @@ use crate::commands::Failure;
 use crate::commands::cert::{Authority, parse_host};
 use holm_runtime::cluster::topology::{FileError, Member, Topology};
 use holm_runtime::config::setup::{
-    ListenAddresses, Setup, create_private_directory, default_http_address, parent_directory,
-    sync_directory,
+    ListenAddresses, Setup, create_private_directory, default_http_address, default_listen_address,
+    parent_directory, sync_directory,
 };
 use holm_server::setup::write_new;
 use holm_server::terminal::{shell_path, shell_word};
@@ -35,7 +35,7 @@ pub(super) fn create(
         default_http_address(setup.topology(), member).replace(LOOPBACK, http_host(member))
     };
     let addresses = |member: &Member| ListenAddresses {
-        listen: member.address.clone(),
+        listen: default_listen_address(member),
         http: endpoint(member),
     };
     setup.write(root, addresses, "")?;

@@ -76,14 +76,15 @@ impl JoinOptions {
         Self { address: Some(address.into()), ..self }
     }
 
-    /// Sets the address to listen on. Default: the member's [address](Self::with_address).
+    /// Sets the address to listen on. Default: the member's [address](Self::with_address), with `*`
+    /// in place of a witness's host name.
     pub fn with_listen(self, listen: impl Into<String>) -> Self {
         Self { listen: Some(listen.into()), ..self }
     }
 
     /// Sets the address of the member's HTTP API, with the default port 7680. If the cluster has
-    /// authentication, a host name other than that of the member's [address](Self::with_address)
-    /// stands for all interfaces. Default: a port on loopback.
+    /// authentication, a host name that resolves to 127.0.1.1 stands for all interfaces. Default: a
+    /// port on loopback.
     pub fn with_http(self, address: impl Into<String>) -> Self {
         Self { http: Some(address.into()), ..self }
     }
@@ -218,8 +219,9 @@ async fn create_member(
 
     check_admitted_entry(&requested, &config.topology)?;
 
+    let admitted = config.topology.member(ticket.node);
     let mut addresses = ListenAddresses {
-        listen: options.listen.or_else(|| options.address.clone()),
+        listen: options.listen.or_else(|| admitted.and_then(setup::default_listen_address)),
         http: options
             .http
             .unwrap_or_else(|| setup::default_http_address(&config.topology, &requested)),
@@ -235,10 +237,13 @@ async fn create_member(
     for warning in &access.warnings {
         tracing::warn!(node = ticket.node, "{warning}");
     }
+
+    // A member recognizes only its advertised name as this machine's when it starts.
     if access.has_authentication
         && !listen::is_own_name(&addresses.http, options.address.as_deref())
+        && let Ok(http) = listen::widen_debian_name(&addresses.http).await
     {
-        addresses.http = listen::address_for(&addresses.http);
+        addresses.http = http;
     }
 
     let files = format!("topology = \"{TOPOLOGY}\"\n{ENCRYPTED_LINKS_TOML}\ndata_dir = \"{DATA}\"");
