@@ -37,7 +37,7 @@ const TOPOLOGY_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// The number of election timeouts that a shutdown reserves for the leadership transfer.
 const TRANSFER_ELECTION_TIMEOUTS: u32 = 2;
 
-/// The reason why a member failed to start or stopped unexpectedly.
+/// The reason why a member failed to start, or stopped without a request.
 #[derive(Debug, thiserror::Error)]
 pub enum ServeError {
     /// The member failed to start.
@@ -50,7 +50,7 @@ pub enum ServeError {
     #[error("{0}")]
     Log(String),
     /// The running member stopped without a shutdown request.
-    #[error("member {node} stopped unexpectedly: {}", with_cli_hint(.stop))]
+    #[error("member {node} stopped: {}", with_cli_hint(.stop))]
     Stopped {
         /// The member's id.
         node: u64,

@@ -92,6 +92,28 @@ fn listing_describes_effects_and_keeps_text_as_text() {
 }
 
 #[test]
+fn listing_has_one_line_for_each_issue_and_use_of_a_ticket() {
+    let cluster = TestCluster::start(1, "");
+    let ticket = cluster.holm(1, "members invite").ok();
+    let contact = cluster.holm(1, "members list -o json").ok();
+    let contact = serde_json::from_str::<Value>(&contact).unwrap()["members"][0]["address"].take();
+
+    let join = |directory: &str| {
+        let (ticket, contact) = (ticket.trim(), contact.as_str().unwrap());
+        let flags = format!("--ticket {ticket} --member {contact} --secret-file node1/secrets");
+        cluster.holm(1, &format!("join {flags} --dir {directory}")).run()
+    };
+    assert_contains(&join("first").stdout, "was admitted");
+    assert_contains(&join("second").stderr, "ticket");
+    cluster.holm(1, "kv put last value").ok();
+
+    let lines = listing(&cluster, "", "put last").into_iter().map(|(_, action)| action);
+    let lines: Vec<_> = lines.filter(|action| action.contains("ticket")).collect();
+    let refused = "use ticket (no effect: refused)";
+    assert_eq!(lines, ["issue ticket", "use ticket", "close ticket", refused]);
+}
+
+#[test]
 fn import_that_keeps_keys_uses_last_record_and_deletes_nothing() {
     let cluster = TestCluster::start(1, "");
     cluster.put(1, "existing", "kept");

@@ -23,9 +23,10 @@ Examples:
 
 Each line is one action of an entry. Its age is the log time from that entry to the newest one,
 which may be long ago on an idle cluster. A rejected command is marked `no effect`, but a
-transaction's deletion of a missing key is not. Claims and locks appear without their names, and the
-contents of tickets and session keys never appear. The entries of an application's own state machine
-show only their kind and size.
+transaction's deletion of a missing key is not, nor the renewal or release of a claim that has
+ended. Claims and locks appear without their names, and the contents of tickets and session keys
+never appear. A `record` is Holm's own bookkeeping, for a retry or for an invited member's id. The
+entries of an application's own state machine show only their kind and size.
 
 With -o json, the first line has member, first, last and span_ms. Each further line has index,
 age_ms and action. Where they apply, it also has key, prefix, detail, by, deleted, deleted_in_all,
@@ -219,6 +220,13 @@ fn apply_to_store(
             action.no_effect = replies.as_ref().err().copied().or(action.no_effect);
             actions.push(action);
         }
+    }
+
+    // Holm's own commands can be rejected too.
+    if let Err(reason) = replies
+        && summary.commands.is_empty()
+    {
+        actions.push(Action { kind: summary.kind, no_effect: Some(reason), ..Action::default() });
     }
 
     // A courier applies the requests of the remote cluster.

@@ -236,8 +236,8 @@ pub(super) async fn run(client_args: &ClientArgs, action: &MembersAction) -> Res
         ),
         MembersAction::Replace { id, incarnation, settings, args } => {
             let (change, outcome) = build_replace(client_args, *id, *incarnation, settings).await?;
-            let vote = describe_vote(client_args, *id).await;
-            (change, format!("member {id} was {outcome}{vote}"), args)
+            let role = describe_learner(client_args, *id).await;
+            (change, format!("member {id} was {outcome}{role}"), args)
         }
     };
 
@@ -289,16 +289,13 @@ async fn build_replace(
     Ok((json!({ "change": "readmit", "node": id }), "readmitted"))
 }
 
-/// Says whether the replacement of member `id` will vote, unless the members can't be listed.
-async fn describe_vote(client_args: &ClientArgs, id: u64) -> String {
+/// Says so if member `id` is a learner, because its replacement stays one.
+async fn describe_learner(client_args: &ClientArgs, id: u64) -> String {
     let members = fetch_members(client_args).await.map(|list| list.members).unwrap_or_default();
-    match members.iter().find(|member| member.node == id).map(|member| member.standing) {
-        Some(MemberRole::Learner) => {
-            format!(" as a learner, which votes only after `holm members promote {id}`")
-        }
-        Some(_) => ", and votes once it has caught up".into(),
-        None => String::new(),
+    if members.iter().any(|member| member.node == id && member.standing == MemberRole::Learner) {
+        return format!(" as a learner, which votes only after `holm members promote {id}`");
     }
+    String::new()
 }
 
 /// Builds the JSON membership change that updates a member's settings. The change is a `replace`

@@ -8,6 +8,13 @@ use holm_raft_core::limit::Limit;
 use holm_state::digest;
 
 const PURPOSE: &[u8] = b"holm: notes";
+/// The purpose of the records that reserve a member's id for an invitation.
+pub(crate) const RESERVATION_PURPOSE: &str = "holm: invited";
+
+/// Whether a ticket with this purpose is a record, which nobody can consume.
+pub(crate) fn is_record(purpose: &[u8]) -> bool {
+    purpose == PURPOSE || purpose == RESERVATION_PURPOSE.as_bytes()
+}
 
 /// The key of a record in the system state.
 #[derive(Clone, Copy)]

@@ -48,6 +48,8 @@ pub(crate) struct Startup {
     restoration: Restoration,
     /// `None` once the state has its initial version.
     initial_version: Option<InitialVersion>,
+    /// Whether the storage belonged to a cluster at the start, so that nobody has to add it.
+    is_member: bool,
     /// The member that the marker of an existing cluster names.
     known_cluster: Option<NodeId>,
     /// The peers for whose backups a restore waits, each with whether its build supports one.
@@ -84,6 +86,7 @@ impl Startup {
             lifecycle,
             restoration,
             initial_version,
+            is_member: has_joined || is_formed,
             known_cluster,
             unstaged: BTreeMap::new(),
         };
@@ -92,11 +95,8 @@ impl Startup {
         let node = cx.config.node;
         let incarnation = IncarnationNumber(cx.me.incarnation.0);
         match startup.lifecycle.phase() {
-            Phase::Joining if has_joined || is_formed => {
-                tracing::info!(node, %incarnation, "waiting to be added to the cluster")
-            }
-            Phase::Listening | Phase::Forming if has_joined => {
-                tracing::info!(node, "waiting for the cluster that has admitted this member")
+            Phase::Joining | Phase::Listening | Phase::Forming if startup.is_member => {
+                tracing::info!(node, %incarnation, "waiting for this member's cluster")
             }
             Phase::Joining => tracing::info!(
                 node,
@@ -253,10 +253,12 @@ impl Startup {
             .inspect_err(|_| self.log_known_cluster(cx))?;
 
         if previous != Phase::Joining && self.lifecycle.phase() == Phase::Joining {
-            let node = cx.config.node;
-            let incarnation = IncarnationNumber(cx.me.incarnation.0);
-            self.log_known_cluster(cx);
-            tracing::info!(node, %incarnation, "the cluster exists; waiting to be added to it");
+            if !self.is_member {
+                let node = cx.config.node;
+                let incarnation = IncarnationNumber(cx.me.incarnation.0);
+                self.log_known_cluster(cx);
+                tracing::info!(node, %incarnation, "the cluster exists; waiting to be added to it");
+            }
             self.restoration.abandon(cx);
         }
 

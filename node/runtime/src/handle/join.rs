@@ -19,6 +19,7 @@ use crate::cluster::member_info::MemberInfo;
 use crate::cluster::members::Members;
 use crate::cluster::topology::{FileError, Member, Topology};
 use crate::compat::join_requests::{AT_WITNESS, RefusalCause, fallbacks, is_too_old};
+use crate::compat::records::RESERVATION_PURPOSE;
 use crate::config::Config;
 use crate::config::environment::Environment;
 use crate::config::time::deadline_after;
@@ -42,8 +43,6 @@ use zeroize::Zeroizing;
 
 /// The purpose label that distinguishes join tickets from other one-time tickets.
 const JOIN_PURPOSE: &str = "holm: join";
-/// The purpose label of the tickets that reserve a unique id for each invited member.
-const RESERVATION_PURPOSE: &str = "holm: invited";
 /// How long the cluster remembers an expired ticket, in log time. During that time, the ticket is
 /// reported as expired rather than unknown.
 const EXPIRED_RETENTION: Duration = Duration::from_secs(7 * 24 * 3600);

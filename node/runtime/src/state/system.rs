@@ -59,6 +59,22 @@ pub(crate) enum Reply {
     RepliesEvicted,
 }
 
+impl Reply {
+    /// Returns whether the reply proves that the command was rejected.
+    pub(crate) const fn is_rejection(&self) -> bool {
+        use tickets::Reply::{Full, Refused, Void};
+        match self {
+            Self::Ticket(reply) => matches!(reply, Full | Void { .. } | Refused(_)),
+            Self::Key(reply) => matches!(reply, keys::Reply::Unknown),
+            Self::Revoke(reply) => matches!(reply, epochs::Reply::Full),
+            // A release gets `NotHeld` even if it succeeds.
+            Self::Claim(claims::Reply::Granted { .. } | claims::Reply::NotHeld) => false,
+            Self::Claim(_) => true,
+            Self::ClockAdvanced | Self::VersionRaised | Self::RepliesEvicted => false,
+        }
+    }
+}
+
 impl Command {
     /// Encodes the command for the log: a version byte, then postcard.
     pub(crate) fn encode(&self) -> Bytes {

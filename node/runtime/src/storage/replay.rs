@@ -367,6 +367,9 @@ impl<S: StateMachine> Replay<S> {
             Some(Ok(ProposalOutput::Extension(applied))) if applied.index == entry.id.index => {
                 Ok(vec![applied.reply])
             }
+            Some(Ok(ProposalOutput::System(applied))) if applied.reply.is_rejection() => {
+                Err("refused")
+            }
             None | Some(Ok(ProposalOutput::System(_) | ProposalOutput::Opened(_))) => Ok(replies),
             Some(Ok(_)) if !replies.is_empty() => Ok(replies),
             Some(Ok(_) | Err(RequestError::ReplyLost)) => Err("retry"),

@@ -1,5 +1,6 @@
 //! [`EntrySummary`]: what an entry is, as far as that is known without a state machine.
 
+use crate::compat::records::is_record;
 use crate::state::envelope::{Body, Dedup, Envelope};
 use crate::state::system::{Command, claims, keys, tickets};
 use crate::storage::recover::NodeIds;
@@ -64,9 +65,13 @@ impl EntrySummary {
             Command::AdvanceClock => "advance_clock",
             Command::EvictLargeReplies => "evict_replies",
             Command::Revoke(_) => "revoke_sessions",
+            Command::Ticket(tickets::Command::Issue { purpose, .. }) if is_record(&purpose) => {
+                "record"
+            }
             Command::Ticket(tickets::Command::Issue { .. }) => "issue_ticket",
             Command::Ticket(tickets::Command::Withdraw { .. }) => "withdraw_ticket",
-            Command::Ticket(_) => "use_ticket",
+            Command::Ticket(tickets::Command::Consume { .. }) => "use_ticket",
+            Command::Ticket(tickets::Command::Spend { .. }) => "close_ticket",
             Command::Key(keys::Command::Revoke { .. }) => "revoke_session_key",
             Command::Key(_) => "update_session_keys",
             Command::Claim(claims::Command::Claim { .. }) => "claim",
