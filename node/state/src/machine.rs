@@ -316,7 +316,8 @@ pub struct Hooks<S: StateMachine + ?Sized> {
     /// Returns the exact number of bytes that encoded commands add to a copy of the state. Called
     /// on a blocking thread if the upper bound does not fit the limit.
     pub growth: fn(S::Snapshot, EncodedCommands<'_, '_>) -> u64,
-    /// Frees the state before a snapshot replaces it, so that memory never holds both.
+    /// Empties the state: before a snapshot replaces it, so that memory never holds both, and if
+    /// the cluster began with an empty store of which the member has no copy.
     pub clear: fn(&mut S),
     /// Announces the next commands, so that the state machine can prefetch their memory.
     pub prefetch_encoded: fn(&S, EncodedCommands<'_, '_>),

@@ -156,18 +156,13 @@ pub(crate) trait AnyReplica: Send {
     }
 
     /// See [`Replica::copy_initial`].
-    fn copy_initial(&self) -> Result<Option<Bytes>, ReplicaError> {
-        Ok(None)
+    fn copy_initial(&self) -> Result<Bytes, ReplicaError> {
+        Ok(Bytes::new())
     }
 
     /// See [`Replica::replace_initial`].
     fn replace_initial(&mut self, _: &[u8]) -> Result<(), String> {
         Ok(())
-    }
-
-    /// See [`Replica::clear_store`].
-    fn clear_store(&mut self) -> bool {
-        false
     }
 
     /// See [`Replica::open`].
@@ -191,16 +186,12 @@ impl<S: StateMachine> AnyReplica for Replica<S> {
         Self::preserve(self, disk, contents)
     }
 
-    fn copy_initial(&self) -> Result<Option<Bytes>, ReplicaError> {
+    fn copy_initial(&self) -> Result<Bytes, ReplicaError> {
         Self::copy_initial(self)
     }
 
     fn replace_initial(&mut self, copy: &[u8]) -> Result<(), String> {
         Self::replace_initial(self, copy)
-    }
-
-    fn clear_store(&mut self) -> bool {
-        Self::clear_store(self)
     }
 
     fn open(

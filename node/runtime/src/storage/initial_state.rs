@@ -5,7 +5,7 @@
 //! ```
 
 use super::{is_disk_full, record_file};
-use crate::messages::identity::Contents;
+use crate::messages::identity::{Contents, Identity};
 use bytes::Bytes;
 use holm_raft_core::MemberId;
 use holm_wal::Disk;
@@ -26,6 +26,13 @@ impl InitialState {
         let (version, snapshot) = rest.split_first_chunk()?;
         let contents = Contents::in_memory(u64::from_le_bytes(*hash), u32::from_le_bytes(*version));
         Some(Self { contents, snapshot: Bytes::copy_from_slice(snapshot) })
+    }
+
+    /// Returns a copy without bytes if `identity` records an empty store, for which 0.1.5 and 0.1.6
+    /// have written no file.
+    pub(super) fn implied_by(identity: &Identity) -> Option<Self> {
+        let contents = identity.initial.filter(|initial| *initial == Contents::EMPTY_STORE)?;
+        Some(Self { contents, snapshot: Bytes::new() })
     }
 
     /// Saves the state, or returns `false` if the disk is full. Peers can supply what a missing

@@ -68,12 +68,16 @@ impl MemberFiles {
         let body = read(ISOLATION)?;
         let (isolation, rest) = postcard::take_from_bytes(&body).unwrap_or_default();
 
+        let identity = identity::decode(&read(identity::FILE)?);
+        let initial_state = InitialState::decode(&read(initial_state::FILE)?)
+            .or_else(|| InitialState::implied_by(identity.as_ref()?));
+
         Ok(Self {
             history: read(HISTORY)?.into(),
-            identity: identity::decode(&read(identity::FILE)?),
+            identity,
             capabilities: capabilities::decode(&read(capabilities::FILE)?),
             endorsements: EndorsementRecord::decode(&read(endorsements::FILE_NAME)?),
-            initial_state: InitialState::decode(&read(initial_state::FILE)?),
+            initial_state,
             initial_version: initial_version::decode(&read(initial_version::FILE)?),
             isolation,
             expired_tokens: postcard::from_bytes(rest).unwrap_or_default(),
@@ -86,6 +90,12 @@ impl MemberFiles {
             is_witness: exists(witness::MARKER),
             corrupt,
         })
+    }
+
+    /// Whether there is a copy or a hash of the initial state. Releases before 0.1.5 kept neither.
+    pub(crate) fn has_initial_record(&self) -> bool {
+        self.initial_state.is_some()
+            || self.identity.as_ref().is_some_and(|it| it.initial.is_some())
     }
 
     /// Whether the member has recorded that the log may not apply to its stored initial state.

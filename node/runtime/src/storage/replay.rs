@@ -10,6 +10,7 @@ pub use log::RetainedLog;
 pub use summary::EntrySummary;
 
 use super::backup::{Backup, BackupWriter};
+use super::member_files::MemberFiles;
 use crate::config::environment::Environment;
 use crate::messages::identity::MachineName;
 use crate::state::envelope::Envelope;
@@ -264,7 +265,7 @@ impl<S: StateMachine> Replay<S> {
     /// Loads the newest stored state up to `index`. Frees the snapshots of `log`.
     #[doc(hidden)]
     pub fn start(log: &mut RetainedLog, state: S, index: Index) -> Result<Self, ReplayError> {
-        let recorded = log.identity.as_ref().map(|identity| &identity.machine);
+        let recorded = log.files.identity.as_ref().map(|identity| &identity.machine);
         let mut replay = Self::new(state, recorded, &log.cluster, log.member())?;
 
         let mut snapshots = std::mem::take(&mut log.snapshots);
@@ -277,7 +278,7 @@ impl<S: StateMachine> Replay<S> {
 
         // A recovery before the first snapshot writes one that has only commands.
         if snapshot.as_ref().is_none_or(|snapshot| uncompressed_bytes(&snapshot.data) == 0) {
-            replay.adopt_initial_state(log)?;
+            replay.adopt_initial_state(&log.files)?;
         }
         if let Some(snapshot) = snapshot {
             replay.restore(&snapshot.meta, &snapshot.data)?;
@@ -319,9 +320,16 @@ impl<S: StateMachine> Replay<S> {
     }
 
     /// Uses the member's copy of its initial state, and checks that the log applies to the result.
-    fn adopt_initial_state(&mut self, log: &RetainedLog) -> Result<(), ReplayError> {
+    fn adopt_initial_state(&mut self, files: &MemberFiles) -> Result<(), ReplayError> {
+        if !files.has_initial_record() {
+            let problem = "the member has not recorded the state to which its log applies; start \
+                           it once with this release, or use another member's data directory";
+            return Err(ReplayError::Storage(problem.into()));
+        }
+
         let mut hash = self.replica.hash_initial().hash;
-        if let Some(stored) = log.initial_state.as_ref().filter(|copy| copy.contents.hash != hash) {
+        if let Some(stored) = files.initial_state.as_ref().filter(|copy| copy.contents.hash != hash)
+        {
             self.replica.replace_initial(&stored.snapshot).map_err(|reason| {
                 ReplayError::State(format!(
                     "the stored initial state can't be decoded ({reason}); run the build that \
@@ -331,7 +339,7 @@ impl<S: StateMachine> Replay<S> {
             hash = stored.contents.hash;
         }
 
-        if log.identity.as_ref().is_none_or(|identity| identity.accepts_initial(hash)) {
+        if files.identity.as_ref().is_none_or(|identity| identity.accepts_initial(hash)) {
             return Ok(());
         }
         let problem = "the log begins with another initial state than the given one, and the member \

@@ -1,12 +1,9 @@
-//! Tests of the state, its version and the state machine's name with which a new cluster begins.
+//! Tests of the state version and the state machine's name with which a new cluster begins.
 
 use crate::handle::NodeInternals;
-use crate::storage::identity;
-use crate::storage::member_files::MemberFiles;
-use crate::store::{Command, Store};
+use crate::store::Store;
 use crate::testing::{Cluster, wait_for_status};
 use crate::{Node, Position, ReadOptions, StateMachine, import_into, stage, stage_import};
-use holm_raft_core::{Incarnation, MemberId, NodeId};
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
 
@@ -159,28 +156,5 @@ async fn streamed_backup_has_a_format_that_its_reader_supports() {
         let mut stream =
             node.handle().stream_backup(ReadOptions::default(), format_max).await.unwrap();
         assert!(stream.chunks.recv().await.unwrap().starts_with(prefix), "{format_max}");
-    }
-}
-
-#[tokio::test(start_paused = true)]
-async fn entries_of_an_empty_store_are_not_applied_to_a_filled_one() {
-    let mut cluster = Cluster::<Store>::new(2);
-    let status = cluster.open(1).await.status_now();
-    let me = MemberId::new(NodeId(1), Incarnation(status.incarnation.0));
-    let disk = cluster.env(1).disk;
-    let first_record = MemberFiles::load(&*disk, me).unwrap().identity.unwrap();
-
-    cluster.open(2).await;
-    cluster[1].propose(Command::Add { name: "visits".into(), by: 1 }).await.unwrap();
-    let filled = cluster[1].read(Store::clone).await.unwrap();
-    cluster.stop([1, 2]).await;
-
-    // A crash at the first entries leaves the record as the first start has written it.
-    identity::save(&*disk, me, &first_record).unwrap();
-
-    let first = cluster.builder(1).open(filled.clone()).await.unwrap();
-    let second = cluster.builder(2).open(filled).await.unwrap();
-    for node in [&first, &second] {
-        assert_eq!(node.read(|store| store.counter("visits")).await, Ok(1));
     }
 }

@@ -25,6 +25,7 @@ mod first_start;
 mod full_cluster;
 mod groups;
 mod idle;
+mod initial_state;
 mod leadership;
 mod learners;
 mod leases;

@@ -22,7 +22,7 @@
 //!   peers run older releases.
 
 use super::applier_handle::{ApplierHandle, Hold};
-use super::initial_state::{StoredCopy, UncheckedState, log_difference};
+use super::initial_state::{StoredCopy, UncheckedState, log_difference, write_error};
 use crate::config::Config;
 use crate::config::stop::Stop;
 use crate::driver::context::Context;
@@ -33,6 +33,7 @@ use crate::state::replica::ReplicaError;
 use crate::state::replica::frozen::uncompressed_bytes;
 use crate::storage::identity::{FILE, claim};
 use crate::storage::member_files::Update;
+use crate::storage::record_file;
 use bytes::Bytes;
 use holm_raft_core::{Index, MemberId, NodeId, Raft};
 use holm_wal::{Disk, Error, Snapshot};
@@ -103,29 +104,27 @@ impl IdentityCheck {
         let mut own = replica.identify(disk)?;
 
         // Another program's record may be discarded only while the log does not depend on it.
-        if let Some(other) = recorded.take_if(|recorded| !recorded.machine.matches(&own.machine))
-            && (other.is_established || history == History::Bound)
-        {
-            return Err(ReplicaError::Mismatch(format!(
-                "this storage belongs to {}, but the program runs {}; start the cluster's own \
-                 program, or delete the file `{FILE}` if the two are compatible",
-                other.machine, own.machine
-            )));
+        if let Some(other) = recorded.take_if(|recorded| !recorded.machine.matches(&own.machine)) {
+            if other.is_established || history == History::Bound {
+                return Err(ReplicaError::Mismatch(format!(
+                    "this storage belongs to {}, but the program runs {}; start the cluster's own \
+                     program, or delete the file `{FILE}` if the two are compatible",
+                    other.machine, own.machine
+                )));
+            }
+
+            // After a crash, that program must not find this one's copy beside its own record.
+            record_file::remove(&**disk, FILE).map_err(|error| write_error(FILE, &error))?;
         }
         let is_unclaimed = recorded.is_none() && history != History::Bound;
         if is_unclaimed {
             copy.discard()?;
         }
 
-        // An empty store needs no copy, because its recorded hash suffices to restore it.
-        let initial = recorded.as_ref().and_then(|recorded| recorded.initial);
-        if initial == Some(Contents::EMPTY_STORE) && copy.state.is_none() && replica.clear_store() {
-            own.initial = initial;
-        }
-
         // A member that has applied the cluster's log (is established) keeps its recorded initial
         // state, whatever the database contains now.
         let given = own.initial;
+        let initial = recorded.as_ref().and_then(|recorded| recorded.initial);
         let mut needs_save = false;
         if let Some(Identity { machine, is_established: true, .. }) = recorded {
             // An unnamed state machine can match a named one, so the record may need an update.
@@ -245,13 +244,7 @@ impl IdentityCheck {
             return Ok(());
         }
 
-        // The hash takes the place of an empty store's copy.
-        let machine = self.own.machine.clone();
-        let is_empty_store =
-            !machine.is_database && self.own.initial == Some(Contents::EMPTY_STORE);
-        let initial = is_empty_store.then_some(Contents::EMPTY_STORE);
-
-        let identity = Identity { machine, initial, is_established: false };
+        let identity = Identity { machine: self.own.machine.clone(), ..Identity::default() };
         let failure = |source| Error::Io { doing: "writing", name: FILE.into(), source };
         claim(disk, me, &identity).map_err(failure)
     }

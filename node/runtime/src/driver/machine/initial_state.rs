@@ -27,7 +27,7 @@ impl StoredCopy<'_> {
     /// Removes a copy on which the log does not depend.
     pub(super) fn discard(&mut self) -> Result<(), ReplicaError> {
         match self.state.take() {
-            Some(_) => InitialState::remove(self.disk).map_err(write_error),
+            Some(_) => InitialState::remove(self.disk).map_err(|error| write_error(FILE, &error)),
             None => Ok(()),
         }
     }
@@ -47,28 +47,26 @@ impl StoredCopy<'_> {
         };
         bug!(EditedInitialStateUsed => return Ok((stored.contents, false)));
 
-        // Without a snapshot, a program could always change its state's type, and still can.
-        if stored.contents.hash != given.hash
-            && let Err(error) = replica.replace_initial(&stored.snapshot)
-        {
-            tracing::warn!(
-                "the stored initial state can't be decoded ({error}), so this build's is used; \
-                 mark new fields with `Since`, and run `holm verify`"
-            );
-            self.save(replica, Contents { hash: stored.contents.hash, ..given })?;
+        if stored.contents.hash != given.hash {
+            replica.replace_initial(&stored.snapshot).map_err(|error| {
+                ReplicaError::Mismatch(format!(
+                    "the stored initial state can't be decoded ({error}); start the build that \
+                     wrote it, and mark new fields with `Since`"
+                ))
+            })?;
         }
         Ok((stored.contents, false))
     }
 
     /// Returns `false` if the disk is full.
     fn save(&self, replica: &dyn AnyReplica, contents: Contents) -> Result<bool, ReplicaError> {
-        let Some(snapshot) = replica.copy_initial()? else { return Ok(true) };
-        InitialState { contents, snapshot }.save(self.disk, self.me).map_err(write_error)
+        let state = InitialState { contents, snapshot: replica.copy_initial()? };
+        state.save(self.disk, self.me).map_err(|error| write_error(FILE, &error))
     }
 }
 
-fn write_error(error: io::Error) -> ReplicaError {
-    ReplicaError::Mismatch(format!("the file `{FILE}` can't be written: {error}; check the disk"))
+pub(super) fn write_error(file: &str, error: &io::Error) -> ReplicaError {
+    ReplicaError::Mismatch(format!("the file `{file}` can't be written: {error}; check the disk"))
 }
 
 /// An initial state that has yet to be compared with the cluster's.

@@ -147,7 +147,7 @@ impl<S: StateMachine> AnyHarness for Harness<S> {
             // A member also continues if it can't decode the copy.
             Some((hash, copy)) if *hash != own => self.0.replace_initial(copy).unwrap_or_default(),
             Some(_) => {}
-            None => *original = self.strictly(|it| it.copy_initial())?.map(|copy| (own, copy)),
+            None => *original = Some((own, self.strictly(|it| it.copy_initial())?)),
         }
         Ok(())
     }

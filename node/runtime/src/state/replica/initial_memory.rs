@@ -15,7 +15,7 @@ use std::sync::Arc;
 impl<S: StateMachine> Replica<S> {
     /// Summarizes the state before the first entry.
     pub(crate) fn hash_initial(&self) -> Contents {
-        if self.is_empty_store() {
+        if state_name::<S>() == STORE_NAME && (S::HOLM_HOOKS.size)(&self.state) == (0, 0) {
             return Contents::EMPTY_STORE;
         }
 
@@ -26,15 +26,11 @@ impl<S: StateMachine> Replica<S> {
         Contents::in_memory(hash.map_or(Contents::UNHASHABLE.hash, |hash| hash.exact()), version)
     }
 
-    /// Encodes the state before the first entry as a snapshot, unless it is an empty store.
-    pub(crate) fn copy_initial(&self) -> Result<Option<Bytes>, ReplicaError> {
-        if self.is_empty_store() {
-            return Ok(None);
-        }
-
+    /// Encodes the state before the first entry as a snapshot.
+    pub(crate) fn copy_initial(&self) -> Result<Bytes, ReplicaError> {
         let mut frozen = self.freeze();
         frozen.own.system.version = self.lowest_whole_version();
-        Ok(Some(frozen.encode(u64::MAX)?.into_bytes()))
+        Ok(frozen.encode(u64::MAX)?.into_bytes())
     }
 
     /// Returns the lowest version that loses nothing of the state. A later build whose new fields
@@ -47,9 +43,14 @@ impl<S: StateMachine> Replica<S> {
         (0..S::STATE_VERSION).find(is_whole).unwrap_or(S::STATE_VERSION)
     }
 
-    /// Replaces the state with a result of [`copy_initial`](Self::copy_initial). An error leaves
-    /// the state unchanged.
+    /// Replaces the state with a result of [`copy_initial`](Self::copy_initial), or empties
+    /// a store if `copy` has no bytes. An error leaves the state unchanged.
     pub(crate) fn replace_initial(&mut self, copy: &[u8]) -> Result<(), String> {
+        if copy.is_empty() {
+            (S::HOLM_HOOKS.clear)(&mut self.state);
+            return Ok(());
+        }
+
         let length = uncompressed_bytes(copy);
         let compressed = copy.get(HEADER_BYTES..).unwrap_or_default();
         let snapshot = compression::read(compressed, length, |reader| {
@@ -61,18 +62,5 @@ impl<S: StateMachine> Replica<S> {
 
         self.state = S::restore(snapshot);
         Ok(())
-    }
-
-    /// Empties the state if it is a store with contents, and returns whether it was.
-    pub(crate) fn clear_store(&mut self) -> bool {
-        let is_filled_store = state_name::<S>() == STORE_NAME && !self.is_empty_store();
-        if is_filled_store {
-            (S::HOLM_HOOKS.clear)(&mut self.state);
-        }
-        is_filled_store
-    }
-
-    fn is_empty_store(&self) -> bool {
-        state_name::<S>() == STORE_NAME && (S::HOLM_HOOKS.size)(&self.state) == (0, 0)
     }
 }

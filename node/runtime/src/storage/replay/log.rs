@@ -1,10 +1,9 @@
 //! [`RetainedLog`]: the committed history in a data directory, which a member may be using.
 
 use super::ReplayError;
-use crate::messages::identity::{Identity, MachineName};
+use crate::messages::identity::MachineName;
 use crate::storage::alarm::Alarm;
 use crate::storage::backup::hashed_name;
-use crate::storage::initial_state::InitialState;
 use crate::storage::member_files::MemberFiles;
 use holm_raft_core::{Entry, EntryId, Index, LogTime, MemberId, bug};
 use holm_state::digest::digest;
@@ -29,8 +28,7 @@ pub struct RetainedLog {
     pub(super) snapshots: Vec<Snapshot>,
     /// Whether a replay can also start before the first entry.
     is_whole: bool,
-    pub(super) identity: Option<Identity>,
-    pub(super) initial_state: Option<InitialState>,
+    pub(super) files: MemberFiles,
     pub(super) cluster: String,
     warnings: Vec<String>,
     first: Index,
@@ -88,7 +86,10 @@ impl RetainedLog {
             meta.last == newest || (!is_superseded && is_in_log(meta.last))
         });
 
-        let is_whole = !is_superseded && start == EntryId::ZERO;
+        // Without a record of the initial state, the history begins at a snapshot, if there is one.
+        let is_whole = !is_superseded
+            && start == EntryId::ZERO
+            && (files.has_initial_record() || snapshots.is_empty());
         let oldest = snapshots.first().filter(|_| !is_whole);
         let first = oldest.map_or(Index(1), |snapshot| snapshot.meta.last.index);
         let committed = if is_superseded { Index(0) } else { find_committed(disk, &wal) };
@@ -99,19 +100,8 @@ impl RetainedLog {
         }
 
         let cluster = hashed_name(wal.identity().cluster);
-        let MemberFiles { identity, initial_state, alarm, .. } = files;
-        let warnings = describe_doubts(&corrupt_files, alarm);
-        Ok(Self {
-            wal,
-            snapshots,
-            is_whole,
-            identity,
-            initial_state,
-            cluster,
-            warnings,
-            first,
-            last,
-        })
+        let warnings = describe_doubts(&corrupt_files, files.alarm);
+        Ok(Self { wal, snapshots, is_whole, files, cluster, warnings, first, last })
     }
 
     /// Gives backups the name of the cluster instead of its hash. Fails if the log is another's.
@@ -155,7 +145,7 @@ impl RetainedLog {
     /// Whether the built-in store has written the log. The first releases have not recorded that.
     pub fn is_store(&self) -> Option<bool> {
         let store = MachineName { name: STORE_NAME.into(), is_database: false };
-        self.identity.as_ref().map(|identity| identity.machine == store)
+        self.files.identity.as_ref().map(|identity| identity.machine == store)
     }
 
     /// Returns the log time at an index within [`range`](Self::range).
