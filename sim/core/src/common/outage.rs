@@ -4,8 +4,9 @@
 //! - A leader serves a write and a linearizable read within the time of a failover.
 //! - So does each healthy member that is connected to that leader, within `recovery_timeout`.
 //!
-//! The persistent faults with the same time form one outage. It begins when all other faults have
-//! ended, without a pause in which members could catch up.
+//! The persistent faults with the same time form one outage. The core simulator delays it until all
+//! other faults have ended, and the node simulator does not, so a schedule must put it after them.
+//! No pause precedes it in which members could catch up.
 
 use super::excuse::Excuse;
 use super::random::Random;

@@ -39,7 +39,8 @@ struct Directory {
     is_corrupt: bool,
     /// The highest index that was committed at the time of the copy, whether or not it was applied.
     committed: u64,
-    /// Whether the member had an intact snapshot, or was up to date in a healthy cluster.
+    /// Whether the member had a snapshot that no fault has corrupted, or was up to date in a
+    /// healthy cluster.
     has_history: bool,
     has_installed: bool,
 }
@@ -64,13 +65,19 @@ pub(crate) fn record_install(member: u64) {
 impl Directory {
     fn of(survivor: &Survivor) -> Self {
         let member = (survivor.config)().node;
+        let is_snapshot = |name: &str| name.starts_with("snapshot-") && name.ends_with(".holm");
+        let has_snapshot = survivor.files.iter().any(|(name, _)| is_snapshot(name));
+
+        // A member discards the log that follows its only snapshot if a fault has corrupted that.
+        let has_lost_snapshots = survivor.is_corrupt && !survivor.has_intact_snapshot();
+
         Self {
             member,
             files: survivor.files.clone(),
             initial: survivor.database.copy().open(),
             is_corrupt: survivor.is_corrupt,
             committed: Findings::with(|findings| findings.commit).max(log_time::last_index()),
-            has_history: survivor.has_intact_snapshot(),
+            has_history: has_snapshot && !has_lost_snapshots,
             has_installed: Installers::with(|Installers(members)| members.contains(&member)),
         }
     }
