@@ -79,7 +79,7 @@ fn replaced_or_removed_member_exits_with_code_4() {
     fs::rename(cluster.data_of(3), cluster.path("original")).unwrap();
     cluster.restart(3);
     cluster.wait_for_member(1, 3, has_new_incarnation);
-    cluster.holm(2, "members replace 3").ok();
+    assert_contains(&cluster.holm(2, "members replace 3").ok(), "member 3 was readmitted; the");
     cluster.wait_for_member(3, 3, is_voter);
     assert_eq!(cluster.members(3).members.len(), 3);
     assert!(clients.failed_attempts() <= FAILED_MAX, "{}", clients.failed_attempts());
@@ -96,6 +96,21 @@ fn replaced_or_removed_member_exits_with_code_4() {
     cluster.restart(3);
     assert_eq!(cluster.wait_for_exit(3), Some(4));
     assert_contains(&cluster.log(3), "member 3 was removed from the cluster: it is not among");
+}
+
+#[test]
+fn log_of_invited_member_reports_no_surprise() {
+    let mut cluster = TestCluster::start(1, "");
+    let ticket = cluster.holm(1, "members invite --learner").ok();
+    let flags = format!("--member {} {}", cluster.peer_address(1), cluster.register(2));
+    cluster.holm(1, &format!("join --ticket {ticket} {flags}")).ok();
+    cluster.restart(2);
+    cluster.put(2, "key", "value");
+
+    cluster.holm(1, "members remove 2").ok();
+    assert_eq!(cluster.wait_for_exit(2), Some(4));
+    assert_contains(&cluster.log(2), "waiting for this member's cluster");
+    assert_contains(&cluster.log(2), "member 2 stopped: ");
 }
 
 #[test]

@@ -95,11 +95,9 @@ fn listing_describes_effects_and_keeps_text_as_text() {
 fn listing_has_one_line_for_each_issue_and_use_of_a_ticket() {
     let cluster = TestCluster::start(1, "");
     let ticket = cluster.holm(1, "members invite").ok();
-    let contact = cluster.holm(1, "members list -o json").ok();
-    let contact = serde_json::from_str::<Value>(&contact).unwrap()["members"][0]["address"].take();
+    let contact = cluster.peer_address(1);
 
     let join = |directory: &str| {
-        let (ticket, contact) = (ticket.trim(), contact.as_str().unwrap());
         let flags = format!("--ticket {ticket} --member {contact} --secret-file node1/secrets");
         cluster.holm(1, &format!("join {flags} --dir {directory}")).run()
     };

@@ -68,6 +68,18 @@ fn witness_forwards_joins_and_needs_new_members_after_wipe() {
 }
 
 #[test]
+fn joined_witness_listens_on_all_interfaces_in_place_of_its_name() {
+    let mut cluster = TestCluster::start(2, "");
+    let ticket = cluster.holm(1, "members invite --witness").ok();
+    let flags = format!("--member {} {}", cluster.peer_address(1), cluster.register(3));
+
+    // This spelling of a loopback address counts as a name.
+    let address = free_address().replace("127.0.0.1", "0x7f.0.0.1");
+    cluster.holm(1, &format!("join --ticket {ticket} --address {address} {flags}")).ok();
+    assert!(cluster.config(3).contains("listen = \"*:"), "{}", cluster.config(3));
+}
+
+#[test]
 fn check_refuses_wrong_kind() {
     let mut cluster = sites().bootstrap();
     cluster.kill_all();
