@@ -11,7 +11,7 @@ use tokio::sync::watch;
 /// The dates are polled, because the wall clock may jump.
 const CHECK_INTERVAL: Duration = Duration::from_mins(1);
 
-/// Returns a warning for each certificate that is invalid at `now`, or expires within 30 days.
+/// Returns a warning for each certificate that is invalid at `now`, or expires soon.
 pub fn warnings(certificates: &[CertificateStatus], now: SystemTime) -> Vec<String> {
     let problems =
         certificates.iter().filter_map(|certificate| check_certificate(certificate, now));
@@ -63,10 +63,9 @@ mod tests {
         certificate.not_before_s = START_S + DAY_S;
         certificate.not_after_s = START_S + 40 * DAY_S;
 
-        assert_eq!(check_certificate(&certificate, to_time(10 * DAY_S)), None);
         for (now_s, state, locks_out_clients) in [
             (DAY_S - 1, "is not valid before Sat, 02 Jan", false),
-            (10 * DAY_S + 1, "expires on Wed, 10 Feb", false),
+            (39 * DAY_S, "expires on Wed, 10 Feb", false),
             (40 * DAY_S + 1, "expired on Wed, 10 Feb", true),
         ] {
             let warning = check_certificate(&certificate, to_time(now_s)).unwrap();
@@ -83,6 +82,21 @@ mod tests {
         assert!(
             check_certificate(&certificate, UNIX_EPOCH).unwrap().description.contains("Dec 9999")
         );
+    }
+
+    #[test]
+    fn warning_begins_with_the_last_quarter_or_the_last_30_days() {
+        for (lifetime_s, period_s) in
+            [(DAY_S, DAY_S / 4), (88 * DAY_S, 22 * DAY_S), (730 * DAY_S, 30 * DAY_S)]
+        {
+            let mut certificate = CertificateStatus::default();
+            certificate.not_before_s = START_S;
+            certificate.not_after_s = START_S + lifetime_s;
+
+            let last_quiet = UNIX_EPOCH + Duration::from_secs(certificate.not_after_s - period_s);
+            assert_eq!(check_certificate(&certificate, last_quiet), None);
+            assert!(check_certificate(&certificate, last_quiet + Duration::from_secs(1)).is_some());
+        }
     }
 
     #[test]

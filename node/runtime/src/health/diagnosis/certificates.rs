@@ -4,8 +4,11 @@ use super::{Problem, ProblemCode, Severity, Survey};
 use crate::health::certificate::{CertificateStatus, PLAUSIBLE_FROM};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-/// The time before the expiry from which a certificate causes a warning.
-const WARNING_PERIOD: Duration = Duration::from_hours(30 * 24);
+/// The longest time before the expiry from which a certificate causes a warning.
+const WARNING_PERIOD_MAX: Duration = Duration::from_hours(30 * 24);
+/// Automatic CAs issue certificates for days or hours, and their clients usually renew them when a
+/// third of the lifetime is left. Only the last quarter therefore needs an operator.
+const WARNING_LIFETIME_DIVISOR: u32 = 4;
 /// The last second of the year 9999. A later time may not fit into `SystemTime`.
 const DATE_S_MAX: u64 = 253_402_300_799;
 
@@ -29,7 +32,8 @@ pub(super) fn find_problems(survey: &Survey, now: SystemTime) -> Vec<Problem> {
     problems
 }
 
-/// Reports a certificate that is invalid at `now`, or expires within 30 days.
+/// Reports a certificate that is invalid at `now`, or expires soon: within 30 days, and within a
+/// quarter of its lifetime.
 pub fn check_certificate(certificate: &CertificateStatus, now: SystemTime) -> Option<Problem> {
     let not_before = to_time(certificate.not_before_s);
     let not_after = to_time(certificate.not_after_s);
@@ -38,13 +42,16 @@ pub fn check_certificate(certificate: &CertificateStatus, now: SystemTime) -> Op
     // As in a handshake, a clock that is evidently behind revives no certificate.
     let has_expired = now.max(UNIX_EPOCH + PLAUSIBLE_FROM) > not_after;
 
+    let lifetime = not_after.duration_since(not_before).unwrap_or_default();
+    let warning_period = WARNING_PERIOD_MAX.min(lifetime / WARNING_LIFETIME_DIVISOR);
+
     let mut hint = renewal_hint(setting);
     let state = if has_expired {
         format!("expired on {}", format_date(certificate.not_after_s))
     } else if now < not_before {
         hint = "check the clocks of this machine and the certificate's issuer";
         format!("is not valid before {}", format_date(certificate.not_before_s))
-    } else if now + WARNING_PERIOD > not_after {
+    } else if now + warning_period > not_after {
         format!("expires on {}", format_date(certificate.not_after_s))
     } else {
         return None;

@@ -186,7 +186,7 @@ pub enum ProblemCode {
     AccessDiffers,
     /// A member has no TLS, although others have.
     NoTls,
-    /// A certificate is invalid, or expires within 30 days.
+    /// A certificate is invalid, or expires soon.
     Certificate,
     /// A member has rejected its latest reload.
     ReloadRejected,
