@@ -232,6 +232,13 @@ fn hanging_program_is_an_error_and_leaves_no_process() {
         .assert(1, &["does not respond within 2s", r#"request:  {"type":"tick""#]);
 }
 
+/// The kernel sends this signal to the group of a program that reads from the terminal.
+#[test]
+fn stopped_process_group_is_an_error() {
+    let finished = run_script("check --response-timeout 2s", "now_millis", "kill -s TTIN 0");
+    finished.assert(1, &["does not respond within 2s", "password prompt"]);
+}
+
 /// No handler can run for `SIGKILL`, so this also covers Ctrl-C.
 #[test]
 fn killed_simulator_leaves_no_process() {

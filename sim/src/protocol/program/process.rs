@@ -168,7 +168,9 @@ impl Group {
 
 impl Drop for Group {
     fn drop(&mut self) {
-        // Waiting closes the standard input first.
+        // The leader may be stopped: if a program uses the terminal, the kernel stops its whole
+        // group. These fail only if the group has already ended.
+        let _ = system::kill_group(&self.leader);
         let _ = self.leader.wait();
     }
 }
@@ -187,7 +189,7 @@ impl fmt::Display for ExchangeError {
             Self::TimedOut(timeout) => write!(
                 f,
                 "does not respond within {}; end each response with a line feed and flush it, look \
-                 for an endless loop, or raise --response-timeout",
+                 for an endless loop or a password prompt, or raise --response-timeout",
                 humantime::format_duration(*timeout)
             ),
             Self::TooLong => write!(

@@ -8,10 +8,11 @@ pub(super) use unix::*;
 #[cfg(unix)]
 mod unix {
     use rustix::event::{PollFd, PollFlags, Timespec, poll};
+    use rustix::process::{Pid, Signal, kill_process_group};
     use std::io;
     use std::os::fd::AsFd;
     use std::os::unix::process::CommandExt;
-    use std::process::{ChildStderr, ChildStdin, ChildStdout, Command};
+    use std::process::{Child, ChildStderr, ChildStdin, ChildStdout, Command};
     use std::time::Duration;
 
     /// Lets the command start in the process group of `leader`, or else in a new one.
@@ -21,6 +22,10 @@ mod unix {
     ) -> io::Result<()> {
         command.process_group(leader.unwrap_or(0).try_into().map_err(io::Error::other)?);
         Ok(())
+    }
+
+    pub(in super::super) fn kill_group(leader: &Child) -> io::Result<()> {
+        Ok(kill_process_group(Pid::from_child(leader), Signal::KILL)?)
     }
 
     pub(in super::super) fn set_nonblocking(pipe: impl AsFd) -> io::Result<()> {
@@ -52,7 +57,7 @@ mod unix {
 #[cfg(not(unix))]
 mod other {
     use std::io;
-    use std::process::{ChildStderr, ChildStdin, ChildStdout, Command};
+    use std::process::{Child, ChildStderr, ChildStdin, ChildStdout, Command};
     use std::time::Duration;
 
     fn unsupported() -> io::Result<()> {
@@ -60,6 +65,10 @@ mod other {
     }
 
     pub(in super::super) fn set_group(_: &mut Command, _: Option<u32>) -> io::Result<()> {
+        unsupported()
+    }
+
+    pub(in super::super) fn kill_group(_: &Child) -> io::Result<()> {
         unsupported()
     }
 
