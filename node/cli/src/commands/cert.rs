@@ -114,14 +114,27 @@ impl Authority {
     }
 }
 
-/// Parses an IP address, or a host name that may begin with `*.`.
+/// Parses an IP address, or a host name that may begin with `*.`. Returns it in the form that
+/// rustls accepts in a certificate.
 pub(super) fn parse_host(text: &str) -> Result<String, String> {
     let host = text.trim_matches(['[', ']']);
-    if ServerName::try_from(host.strip_prefix("*.").unwrap_or(host)).is_err() {
-        let hint = "specify a host name or an IP address, without a scheme or a port";
-        return Err(format!("a certificate can't name `{}`; {hint}", host.escape_debug()));
+    let refusal = |hint| format!("a certificate can't name `{}`; {hint}", host.escape_debug());
+
+    // A wildcard is valid if the names that it covers are.
+    let domain = host.strip_prefix("*.");
+    let covered = domain.map_or_else(|| host.to_owned(), |domain| format!("a.{domain}"));
+    if ServerName::try_from(covered).is_err() {
+        return Err(refusal("specify a host name or an IP address, without a scheme or a port"));
     }
-    Ok(host.to_owned())
+    if domain.is_some_and(|domain| !domain.trim_end_matches('.').contains('.')) {
+        return Err(refusal(
+            "clients accept a wildcard only before two or more labels, as in `*.holm.lan`, so \
+             name each host",
+        ));
+    }
+
+    // A client may add the final dot to a name, but ignores a certificate's name that has one.
+    Ok(host.trim_end_matches('.').to_owned())
 }
 
 /// Returns the parameters of a certificate for `hosts` that expires in `days` days.
@@ -161,6 +174,37 @@ fn wall_time() -> Duration {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use rustls::server::ParsedCertificate;
+
+    #[test]
+    fn host_is_refused_or_valid_for_its_client() {
+        let longest = format!("{0}.{0}.{0}.{1}", "a".repeat(63), "a".repeat(59));
+        for (host, client_name) in [
+            ("north", "north"),
+            ("North.LAN", "north.lan"),
+            ("north_1.lan", "north_1.lan"),
+            ("north.lan.", "north.lan"),
+            ("north.lan.", "north.lan."),
+            ("*.holm.lan", "north.holm.lan"),
+            ("*.holm.lan.", "north.holm.lan"),
+            (&format!("*.{longest}"), &format!("n.{longest}")),
+            ("10.0.0.1", "10.0.0.1"),
+            ("[fd00::2]", "fd00::2"),
+        ] {
+            let params = base_params("member", vec![parse_host(host).unwrap()], 1).unwrap();
+            let certificate = params.self_signed(&KeyPair::generate().unwrap()).unwrap();
+            let certificate = ParsedCertificate::try_from(certificate.der()).unwrap();
+            let client_name = ServerName::try_from(client_name).unwrap();
+            assert_eq!(rustls::client::verify_server_name(&certificate, &client_name), Ok(()));
+        }
+
+        let too_long = format!("*.{longest}a");
+        let wildcards = ["*", "*.", "*.lan", "*.lan.", "*.*.holm.lan", "n*.holm.lan", &too_long];
+        let others = ["", ".", "north..", "*.10.0.0.1", "*.::1", "10.0.0.1.", "fe80::1%eth0"];
+        for host in wildcards.into_iter().chain(others) {
+            assert!(parse_host(host).is_err(), "{host}");
+        }
+    }
 
     #[test]
     fn certificate_from_wrong_clock_is_valid_years_later() {
