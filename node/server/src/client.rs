@@ -108,7 +108,7 @@ pub struct ClientError {
 /// Whether a request without a response may have reached a member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Sent {
-    /// The request was not sent.
+    /// The request was not sent, or the server refused the TLS handshake and did not read it.
     No,
     /// The request may have arrived, so a write may have taken effect.
     Perhaps,
@@ -283,8 +283,10 @@ impl Client {
         let position = self.position.unwrap_or_else(|| names.choose(endpoint.host(), 0));
 
         let connection = capture_connection(&mut request);
+        let mut is_refused = false;
         let exchange = async {
             let response = self.pools.get(position).request(request).await;
+            is_refused = response.as_ref().is_err_and(|it| tls_hint::is_certificate_refusal(it));
             let (parts, body) = response.map_err(|error| format_sources(&error))?.into_parts();
 
             let status = parts.status;
@@ -315,7 +317,7 @@ impl Client {
         result.unwrap_or_else(|_| Err(no_response(timeout))).map_err(|problem| {
             // Without a connection, no part of the request can have reached the member.
             let is_connected = connection.connection_metadata().is_some();
-            let sent = if is_connected { Sent::Perhaps } else { Sent::No };
+            let sent = if is_connected && !is_refused { Sent::Perhaps } else { Sent::No };
             ClientError { endpoint: endpoint.clone(), problem: tls_hint::explain(&problem), sent }
         })
     }

@@ -3,27 +3,27 @@
 //! no use on an isolated network.
 
 pub mod expiry;
+mod files;
 mod start_dates;
 #[cfg(test)]
 mod tests;
 mod x509;
 
-use crate::file::{secrets, text};
+pub(crate) use files::read_certificates;
+
+use crate::file::secrets;
+use files::{KEY_HINT, invalid_identity, parse_private_key, read_roots};
 use holm_runtime::cluster::topology::FileError;
 use holm_runtime::health::certificate::CertificateStatus;
 use rustls::client::danger::ServerCertVerifier;
 use rustls::client::{WantsClientCert, WebPkiServerVerifier};
 use rustls::crypto::CryptoProvider;
-use rustls::pki_types::pem::PemObject;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::server::WebPkiClientVerifier;
 use rustls::version::TLS13;
 use rustls::{ClientConfig, ConfigBuilder, RootCertStore, ServerConfig};
 use start_dates::AnyStartDate;
 use std::path::Path;
 use std::sync::Arc;
-
-const KEY_HINT: &str = "specify a PEM file containing a private key";
 
 /// The configuration keys or flags by which error messages refer to the three PEM files.
 pub struct FileLabels {
@@ -71,13 +71,13 @@ pub(crate) fn server_config(
 
             let roots = Arc::new(roots.config);
             let verifier = WebPkiClientVerifier::builder_with_provider(roots, provider()).build();
-            let verifier = verifier.map_err(|error| invalid_file(labels.ca, path, &error))?;
+            let verifier = verifier.expect("there are roots, and no CRLs");
             builder.with_client_cert_verifier(Arc::new(AnyStartDate(verifier)))
         }
     };
 
     let config = builder.with_single_cert(chain, private_key);
-    let mut config = config.map_err(|error| invalid_file(labels.cert, cert, &error))?;
+    let mut config = config.map_err(|error| invalid_identity(labels, cert, key, &error))?;
     config.alpn_protocols = vec![b"http/1.1".to_vec()];
 
     // A resumed session skips the verification and yields new tickets, so a client could outlast
@@ -108,7 +108,7 @@ pub fn client_config(
     let private_key = parse_private_key(labels.key, key, &key_text)?;
 
     let config = builder.with_client_auth_cert(chain, private_key);
-    let config = config.map_err(|error| invalid_file(labels.cert, cert, &error))?;
+    let config = config.map_err(|error| invalid_identity(labels, cert, key, &error))?;
     Ok(WithCertificates { config, certificates })
 }
 
@@ -134,61 +134,4 @@ fn client_builder(roots: RootCertStore) -> ConfigBuilder<ClientConfig, WantsClie
 #[allow(deprecated)]
 fn provider() -> Arc<CryptoProvider> {
     Arc::new(rustls::crypto::ring::default_provider())
-}
-
-/// Reads all certificates from a PEM file, and fails if there are none. `name` is the setting to
-/// name in errors.
-pub(crate) fn read_certificates(
-    name: &str,
-    path: &Path,
-) -> Result<Vec<CertificateDer<'static>>, FileError> {
-    let bytes = std::fs::File::open(path);
-    let bytes = bytes.and_then(|file| text::read_at_most(&file, text::FILE_BYTES_MAX));
-    let bytes = bytes.map_err(|error| invalid_file(name, path, &error))?;
-
-    // Reject UTF-16, which `decode` reports without a line number (`None`). Other invalid UTF-8 is
-    // tolerated, because the text between certificates may use any ASCII superset.
-    if let Err((None, problem)) = text::decode(&bytes) {
-        return Err(FileError::new(
-            name,
-            format!("{} {problem}", path.display()),
-            text::ENCODING_HINT,
-        ));
-    }
-
-    // Skip a UTF-8 byte-order mark.
-    let text = bytes.strip_prefix(b"\xef\xbb\xbf").unwrap_or(&bytes);
-    let certificates = CertificateDer::pem_slice_iter(text).collect::<Result<Vec<_>, _>>();
-    let certificates = certificates.map_err(|error| invalid_file(name, path, &error))?;
-    if certificates.is_empty() {
-        Err(invalid_file(name, path, &"there is no certificate"))
-    } else {
-        Ok(certificates)
-    }
-}
-
-/// Parses the `text` of the key file at `path`. `name` is the setting to name in errors.
-fn parse_private_key(
-    name: &str,
-    path: &Path,
-    text: &str,
-) -> Result<PrivateKeyDer<'static>, FileError> {
-    PrivateKeyDer::from_pem_slice(text.as_bytes()).map_err(|error| invalid_file(name, path, &error))
-}
-
-/// Reads the trusted CA certificates from a PEM file. `name` is the setting to name in errors.
-fn read_roots(name: &str, path: &Path) -> Result<WithCertificates<RootCertStore>, FileError> {
-    let file = read_certificates(name, path)?;
-    let certificates = x509::describe(name, &file);
-
-    let mut roots = RootCertStore::empty();
-    for certificate in file {
-        roots.add(certificate).map_err(|error| invalid_file(name, path, &error))?;
-    }
-    Ok(WithCertificates { config: roots, certificates })
-}
-
-fn invalid_file(name: &str, path: &Path, problem: &dyn std::fmt::Display) -> FileError {
-    let problem = format!("{} is invalid: {problem}", path.display());
-    FileError::new(name, problem, "specify a PEM file containing the expected certificates or key")
 }

@@ -156,7 +156,8 @@ fn read_secret(
     match text::decode(&bytes) {
         Ok(text) => Ok(Zeroizing::new(text.to_owned())),
         Err((_, problem)) => {
-            Err(FileError::new(name, format!("{} {problem}", path.display()), text::ENCODING_HINT))
+            let hint = format!("{}, or {hint}", text::ENCODING_HINT);
+            Err(FileError::new(name, format!("{} {problem}", path.display()), hint))
         }
     }
 }

@@ -59,9 +59,9 @@ pub fn read(path: &Path) -> Result<String, FileError> {
 /// encoding.
 pub fn decode(bytes: &[u8]) -> Result<&str, (Option<usize>, &'static str)> {
     // The first two patterns are the UTF-16 byte-order marks. UTF-16 without a byte-order mark has
-    // a zero byte beside each ASCII character.
+    // a zero byte beside each ASCII character, and keys and certificates in DER have some too.
     if bytes.starts_with(b"\xff\xfe") || bytes.starts_with(b"\xfe\xff") || bytes.contains(&0) {
-        return Err((None, "is not in UTF-8, but in UTF-16"));
+        return Err((None, "is not in UTF-8, but binary or in UTF-16"));
     }
 
     let text = bytes.strip_prefix(b"\xef\xbb\xbf").unwrap_or(bytes);

@@ -119,6 +119,49 @@ fn chain_under_any_clock_is_refused_only_if_expired() {
     }
 }
 
+fn section(label: &str, body: &str) -> String {
+    format!("-----BEGIN {label}-----\n{body}\n-----END {label}-----\n")
+}
+
+#[test]
+fn invalid_file_is_named_with_its_cause() {
+    let valid = issue(CURRENT, CURRENT);
+    let read = |name| std::fs::read_to_string(valid.path().join(name)).unwrap();
+    let [chain, key, ca] = ["chain.pem", "key.pem", "ca.pem"].map(read);
+    let old_encrypted = section("EC PRIVATE KEY", "Proc-Type: 4,ENCRYPTED\n\nAAAA");
+
+    for (name, text, cause) in [
+        ("key.pem", chain.clone(), "no private key, but a section `CERTIFICATE`"),
+        ("key.pem", section("ENCRYPTED PRIVATE KEY", "AAAA"), "the key is encrypted"),
+        ("key.pem", old_encrypted, "the key is encrypted"),
+        ("key.pem", KeyPair::generate().unwrap().serialize_pem(), "does not match the key in"),
+        ("key.pem", section("PRIVATE KEY", "AAAA"), "unsupported type or size"),
+        ("key.pem", key.replace('\n', " "), "not on a line of its own"),
+        ("key.pem", "0A\x02\x01\0".into(), "binary"),
+        ("chain.pem", key.clone(), "no certificate, but a section `PRIVATE KEY`"),
+        ("chain.pem", ca.clone() + &chain, "put the key's certificate first"),
+        ("chain.pem", section("CERTIFICATE", "AAAA"), "first certificate is malformed"),
+        ("chain.pem", chain[..100].into(), "truncated"),
+        ("ca.pem", String::new(), "no line starts with `-----BEGIN`"),
+        ("ca.pem", section("CERTIFICATE", "A!"), "not valid Base64"),
+        ("ca.pem", ca.clone() + &section("CERTIFICATE", "AAAA"), "certificate 2 is malformed"),
+    ] {
+        let path = valid.path().join(name);
+        let original = read(name);
+        std::fs::write(&path, text).unwrap();
+
+        let [chain, key, ca] = ["chain.pem", "key.pem", "ca.pem"].map(|it| valid.path().join(it));
+        let server = server_config(&chain, &key, Some(&ca)).err();
+        let client = client_config(&SERVER_SETTINGS, &ca, Some((&chain, &key))).err();
+        for error in [server, client] {
+            let message = error.expect(cause).to_string();
+            assert!(message.contains(name) && message.contains(cause), "{message}");
+        }
+
+        std::fs::write(&path, original).unwrap();
+    }
+}
+
 #[test]
 fn later_clock_decides_the_expiry() {
     let files = issue(CURRENT, CURRENT);

@@ -85,11 +85,15 @@ fn ca_selects_tls_without_scheme() {
 fn client_cert_from_other_ca_is_rejected() {
     let member = start("tls_client_ca = '../clients.pem'");
     assert_eq!(add(&member, CLIENT), "1\n");
-    // A certificate for servers is not valid for clients.
-    for flags in [TRUSTING, FOREIGN, &CLIENT.replace("client", "member")] {
+
+    // The hint ends the message, so nothing says that the write may have taken effect.
+    for flags in [TRUSTING, FOREIGN] {
         assert_rejected(&member, flags, "alert");
-        assert_rejected(&member, flags, "with --cert and --cert-key");
+        assert_rejected(&member, flags, "certificates, with --cert and --cert-key\n");
     }
+    let for_servers = CLIENT.replace("client", "member");
+    assert_rejected(&member, &for_servers, "clientAuth with --cert and --cert-key\n");
+
     assert_eq!(add(&member, CLIENT), "2\n", "no rejected request was applied");
 }
 
@@ -146,7 +150,7 @@ fn invalid_tls_files_are_named() {
         ("member.pem", "client.key", "tls_cert: "),
         ("member.pem", "member.pem", "tls_key: "),
         ("empty.pem", "member.key", "there is no certificate"),
-        ("nowhere.pem", "member.key", "nowhere.pem is invalid"),
+        ("nowhere.pem", "member.key", "nowhere.pem cannot be read"),
     ] {
         let serve = format!("serve --config node1/holm.toml --tls-cert {cert} --tls-key {key}");
         assert_contains(&cluster.holm(1, &serve).fails(2, expected).stderr, "holm.toml: ");

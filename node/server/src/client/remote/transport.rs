@@ -160,7 +160,7 @@ fn describe(error: &ClientError) -> String {
 }
 
 fn connection_fault(request: &Request, error: &ClientError) -> Fault {
-    // In TLS 1.3, a client learns that its certificate was refused only after it has sent data.
+    // TLS can also fail after the member has read the request.
     let may_take_effect = request.is_write() && error.sent == Sent::Perhaps;
     if !may_take_effect && tls_hint(&error.problem).is_some() {
         return Fault::Tls(describe(error));
