@@ -100,7 +100,8 @@ impl HttpServer {
         let Some(tls) = &self.tls else { return self.serve_connection(stream, caller, slot).await };
 
         let acceptor = TlsAcceptor::from(Arc::clone(&tls.borrow()));
-        let handshake = Box::pin(async move { acceptor.accept(stream).await.map(Box::new) });
+        let handshake =
+            Box::pin(async move { acceptor.accept(stream).into_fallible().await.map(Box::new) });
         let handshake = tokio::time::timeout(self.gate.limits().header_timeout, handshake);
         let accepted = tokio::select! {
             accepted = handshake => accepted,
@@ -113,8 +114,12 @@ impl HttpServer {
                 session.set_buffer_limit(Some(UNSENT_BYTES_MAX.into()));
                 self.serve_connection(stream, caller, slot).await;
             }
-            Ok(Err(error)) => {
-                tracing::debug!(from = %caller.address, "http: TLS handshake failed: {error}")
+            Ok(Err((error, mut stream))) => {
+                tracing::debug!(from = %caller.address, "http: TLS handshake failed: {error}");
+
+                // The client may be sending its request, and a reset would lose the alert.
+                close(&mut stream, None).await;
+                self.linger(&mut stream).await;
             }
             Err(_) => self.gate.count_rejection(HttpLimit::HeaderTimeout),
         }

@@ -8,6 +8,8 @@ use crate::support::{
 use base64ct::{Base64, Encoding};
 use holm::config::Start;
 use std::fs;
+use std::io::{Read, Write};
+use std::net::TcpStream;
 
 pub(crate) const CERTIFICATES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/certificates");
 /// The flags of clients that trust the member: without a certificate, with one from the member's
@@ -95,6 +97,23 @@ fn client_cert_from_other_ca_is_rejected() {
     assert_rejected(&member, &for_servers, "clientAuth with --cert and --cert-key\n");
 
     assert_eq!(add(&member, CLIENT), "2\n", "no rejected request was applied");
+}
+
+/// A client that gets a reset while it sends its request does not read the alert.
+#[test]
+fn refused_handshake_does_not_reset_the_connection() {
+    const ALERT_RECORD: u8 = 21;
+
+    let member = start("");
+    let mut stream = TcpStream::connect(&member.address).unwrap();
+    stream.write_all(b"no handshake").unwrap();
+
+    let mut response = Vec::new();
+    stream.read_to_end(&mut response).unwrap();
+    assert_eq!(response[0], ALERT_RECORD);
+
+    // This exceeds the sockets' buffers.
+    stream.write_all(&vec![0; 16 << 20]).unwrap();
 }
 
 #[test]
