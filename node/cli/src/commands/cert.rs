@@ -49,7 +49,8 @@ pub(super) fn run(CertAction::New { ca_key, host, dir }: &CertAction) -> Result<
     let hint = "specify the ca.key that `holm init --tls` created";
     let text = read_private_file("--ca-key", ca_key, hint)?;
     let key = KeyPair::from_pem(&text).ok().filter(|_| text.contains(KEY_HEADER));
-    let key = key.ok_or_else(|| format!("{} is not a Holm CA's key; {hint}", ca_key.display()))?;
+    let problem = "is not a Holm CA's key, or has been encrypted or converted";
+    let key = key.ok_or_else(|| format!("{} {problem}; {hint}", ca_key.display()))?;
 
     warn_of_wrong_clock();
     let expiry = Authority(key).issue(host, dir)?;
