@@ -14,11 +14,13 @@ examples=(--locked --manifest-path examples/Cargo.toml --config 'profile.dev.pac
 as_root=()
 [ "$(id -u)" = 0 ] || as_root=(sudo)
 
-# Installs the Debian packages whose programs are missing.
+# Installs the Debian packages that are missing, unless their programs come from elsewhere.
 install-packages() {
     local package missing=()
     for package; do
-        command -v "${package%-bin}" >/dev/null || missing+=("$package")
+        command -v "${package%-bin}" >/dev/null ||
+            [ "$(dpkg-query -Wf '${db:Status-Status}' "$package" 2>/dev/null)" = installed ] ||
+            missing+=("$package")
     done
     [ ${#missing[@]} != 0 ] || return 0
 

@@ -12,7 +12,7 @@ env:
 
 jobs:
   full:
-    runs-on: ubuntu-latest
+    runs-on: ubuntu-24.04
     steps:
       # The upgrade needs the previous release's source.
       - uses: actions/checkout@v4
@@ -43,7 +43,7 @@ jobs:
       - run: cargo xtask ignored || [ $? = 3 ]
 
   simulated-upgrades:
-    runs-on: ubuntu-latest
+    runs-on: ubuntu-24.04
     steps:
       # The simulation of upgrades needs the first release's source.
       - uses: actions/checkout@v4
@@ -53,7 +53,7 @@ jobs:
       - run: cargo xtask upgrades --seeds 0..20
 
   platforms:
-    runs-on: ubuntu-latest
+    runs-on: ubuntu-24.04
     steps:
       - uses: actions/checkout@v4
       - run: rustup toolchain install ${{ env.RUSTUP_TOOLCHAIN }} --profile default
