@@ -116,8 +116,8 @@ enum Task {
     /// Run members as real processes on islands of network namespaces, and cut links between them
     /// (needs root and iproute2; else exit code 3).
     Lab(lab::LabArgs),
-    /// Test programs, scripts and stored data of each release with today's build, and a rolling
-    /// upgrade under load.
+    /// Compile the documented programs of the previous release with today's library, and upgrade a
+    /// cluster of that release under load.
     Compat(compat::CompatArgs),
     /// Run the code of 0.1.0 and today's in one simulated cluster, with upgrades and downgrades at
     /// its restarts.

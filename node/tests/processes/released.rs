@@ -1,10 +1,10 @@
-//! Compatibility with each release. The release's stored cluster and backup open with all their
-//! data, its members can be upgraded one by one under load, and its command lines, JSON, HTTP
-//! interface and metrics still exist.
+//! Compatibility with the releases. The stored cluster and backup of each open with all their data,
+//! and its command lines, JSON, HTTP interface and metrics still exist. Members of the previous
+//! release can be upgraded one by one under load.
 //!
 //! The files of a release are in `golden/released/VERSION`. Setting `RELEASE=VERSION` records them
-//! with this build, which is allowed only for a new release. `cargo xtask compat` passes the binary
-//! of each release in a variable such as `HOLM_RELEASED_0_1_0`.
+//! with this build, which is allowed only for a new release. A variable such as
+//! `HOLM_RELEASED_0_1_6` names the binary of a release.
 
 mod extended;
 mod interface;
@@ -19,7 +19,7 @@ use std::path::{Path, PathBuf};
 /// A released version.
 struct Release(&'static str);
 
-/// Oldest first, as in `xtask/src/compat.rs`.
+/// The releases that have a record, oldest first.
 const RELEASES: [Release; 6] = [
     Release("0.1.0"),
     Release("0.1.1"),

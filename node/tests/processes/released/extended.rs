@@ -7,7 +7,7 @@ use holm::server::client::{ClientRequest, random_key};
 use std::fs;
 
 /// Returns a request that changes two keys, which 0.1.0 does not support.
-pub(super) fn change_of_two_keys() -> ClientRequest {
+fn change_of_two_keys() -> ClientRequest {
     let body = r#"{"put":{"one":{"text":"1"},"other":{"text":"2"}}}"#.into();
     ClientRequest { body, key: Some(random_key()), ..request("POST /v1/kv") }
 }

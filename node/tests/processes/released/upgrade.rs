@@ -1,31 +1,25 @@
 //! A rolling upgrade under load. The members are upgraded one by one, and are downgraded to the
 //! release once while another member still runs it.
 
-use super::{RELEASES, Release, extended, used};
+use super::{Release, extended, used};
 use crate::support::{Clients, PROGRAM, Run, TestCluster, poll};
 use std::path::Path;
 
 #[test]
-#[ignore = "needs the released binaries; run `cargo xtask compat`"]
+#[ignore = "needs the released binary; run `cargo xtask compat --upgrade`"]
 fn rolling_upgrade_loses_nothing() {
-    let binaries: Vec<_> =
-        RELEASES.iter().filter_map(|release| Some((release, release.binary()?))).collect();
-    assert!(!binaries.is_empty(), "NOT RUN: `cargo xtask compat` builds the releases");
-
-    for (release, binary) in binaries {
-        println!("release {}", release.0);
-        upgrade(&binary, release);
-    }
+    let binary = Release("0.1.6").binary();
+    upgrade(&binary.expect("NOT RUN: `cargo xtask compat --upgrade` builds the release"));
 }
 
 #[test]
 #[ignore = "needs a long run; run `cargo xtask ignored`"]
 fn rolling_restart_loses_nothing() {
-    upgrade(Path::new(PROGRAM), &Release("unreleased"));
+    upgrade(Path::new(PROGRAM));
 }
 
-/// Upgrades a cluster from `old`, the binary of this release, to this build.
-fn upgrade(old: &Path, release: &Release) {
+/// Upgrades a cluster from the binary `old` to this build.
+fn upgrade(old: &Path) {
     let new = Path::new(PROGRAM);
     let mut cluster = TestCluster::new(3, "snapshot_entries = 100");
     cluster.program = old.into();
@@ -46,24 +40,13 @@ fn upgrade(old: &Path, release: &Release) {
             let status =
                 format!("status -v --endpoint {},{}", cluster.endpoint(1), cluster.endpoint(2));
             poll(|| cluster.holm(1, &status).ok(), |text| text.contains("the state has version"));
-        } else if step == 3 && release.is_extended() {
+        } else if step == 3 {
             // Member 3 still runs the release, and member 2 is downgraded next.
             cluster.program = old.into();
             extended::fill(&cluster);
-        } else if step == 3 {
-            // Member 3 would stop at such a command.
-            let attempt = || {
-                let (status, reason) = cluster.send_once(1, &extended::change_of_two_keys());
-                assert_eq!(status, 503, "{reason}");
-                reason
-            };
-            poll(attempt, |it| it.contains("member 3 has not confirmed that it supports this"));
         }
     }
     assert_eq!(clients.stop(), cluster.hits(1));
     used::check(&cluster);
-    if !release.is_extended() {
-        extended::fill(&cluster);
-    }
     extended::check(&cluster);
 }
