@@ -137,8 +137,8 @@ impl Admin {
     /// fallback. They check tokens and limit request bodies. TLS, and the limits on connections and
     /// request rates, are up to your server. Call this method within a tokio runtime.
     ///
-    /// The web page that these routes serve does not fail over to other members, because Holm does
-    /// not know their URLs.
+    /// The web page that these routes serve has no links to other members, because Holm does not
+    /// know their URLs.
     ///
     /// # Errors
     /// Holm can't tell who reaches your server, so the settings must have `[[tokens]]` or

@@ -110,8 +110,6 @@ pub(crate) struct Context {
     long_polls: Arc<store::long_polls::LongPolls>,
     /// The samples for the web page's charts.
     history: history::History,
-    /// The URLs of the other members' web pages.
-    pages: Arc<page::PeerPages>,
 }
 
 /// Returns all routes. The files in `openapi/` document each route's responses and required role.
@@ -163,7 +161,6 @@ impl Context {
             quotas: Arc::default(),
             long_polls: Arc::new(long_polls),
             history: history::History::default(),
-            pages: Arc::default(),
         }
     }
 

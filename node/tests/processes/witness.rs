@@ -43,7 +43,7 @@ fn witness_serves_only_monitoring() {
         cluster.holm(1, line).fails(1, "witness");
     }
     let views = cluster.json(1, &request("GET /v1/cluster"));
-    assert_eq!(views["members"][2]["page"], Value::Null, "browsers must not fail over to it");
+    assert_eq!(views["members"][2]["page"], Value::Null, "no page may link to it");
 }
 
 #[test]

@@ -113,8 +113,8 @@ fn cluster_body(report: &ClusterReport, diagnosis: &Diagnosis, grant: &Grant) ->
     body
 }
 
-/// Returns the URL to which the web page may fail over. That of the witness is withheld, because
-/// the user would be asked to enter an access token there.
+/// Returns the URL to which the web page may link. That of the witness is withheld, because the
+/// user would be asked to enter an access token there.
 fn page_url(report: &ClusterReport, node: u64) -> Option<&str> {
     let collector = report.member(report.collector?)?;
     let is_witness = collector.witness.is_some_and(|witness| witness.node == node);
@@ -299,16 +299,8 @@ impl Context {
 
     /// Collects the members' reports for at most half of the client's `timeout`, so that the
     /// response arrives in time even if a member is down.
-    pub(in crate::http) async fn cluster_report(&self, timeout: Option<Duration>) -> ClusterReport {
-        let report = self.node.cluster_report(timeout.map(|timeout| timeout / 2)).await;
-
-        // The content security policy of this member's web page must list the other pages.
-        for peer in report.members.iter().filter(|member| member.node != self.node.id()) {
-            if let Some(url) = page_url(&report, peer.node) {
-                self.pages.record(peer.node, url);
-            }
-        }
-        report
+    async fn cluster_report(&self, timeout: Option<Duration>) -> ClusterReport {
+        self.node.cluster_report(timeout.map(|timeout| timeout / 2)).await
     }
 
     /// Renders all metrics in the Prometheus text format.
