@@ -149,6 +149,24 @@ impl Browser {
         )
     }
 
+    /// Presses the mouse on the first element that matches a CSS selector, once a user could.
+    pub(crate) fn tap(&mut self, selector: &str) {
+        let locate = format!(
+            "{{ const target = document.querySelector({}); target.scrollIntoView(); \
+             const {{ left, top, width, height }} = target.getBoundingClientRect(); \
+             const [x, y] = [left + width / 2, top + height / 2]; \
+             target.contains(document.elementFromPoint(x, y)) ? {{ x, y }} : null }}",
+            json!(selector)
+        );
+        let (_, point) = poll(|| (selector, self.evaluate(&locate)), |(_, point)| !point.is_null());
+
+        for kind in ["mousePressed", "mouseReleased"] {
+            let event = json!({ "type": kind, "x": point["x"], "y": point["y"], "button": "left",
+                "clickCount": 1 });
+            self.call("Input.dispatchMouseEvent", &event);
+        }
+    }
+
     /// Replaces the text of an input field.
     pub(crate) fn fill(&mut self, id: &str, text: &str) {
         self.wait_until(&format!("document.getElementById('{id}')"));

@@ -2,13 +2,18 @@
 //! in, and operating the cluster.
 
 mod behind_proxy;
+mod editing;
 mod exact_text;
+mod outages;
 
 use crate::browser::Browser;
 use crate::security::member::Member;
 use crate::security::{entry, new_token};
-use crate::support::{PROGRAM, Run, TestCluster, admit, command, poll};
+use crate::support::{PROGRAM, Run, TestCluster, admit, command, poll, request};
+use holm::server::access::Token;
+use holm::server::client::ClientRequest;
 use rustix::process::{Pid, Signal, kill_process};
+use serde_json::{Map, json};
 
 const IS_HEALTHY: &str = "document.getElementById('verdict').className === 'well'";
 
@@ -22,9 +27,25 @@ fn page_of(cluster: &TestCluster, id: u64) -> String {
     cluster.endpoint(id).to_string()
 }
 
+/// Writes the keys `k0000` to `k1099`, which are more than one response lists.
+fn put_long_list(cluster: &TestCluster) {
+    for hundred in 0..11 {
+        let key = |nth: u32| (format!("k{hundred:02}{nth:02}"), json!({ "text": "v" }));
+        let put: Map<_, _> = (0..100).map(key).collect();
+        let body = json!({ "put": put }).to_string().into();
+        cluster.json(1, &ClientRequest { body, ..request("POST /v1/kv") });
+    }
+}
+
+fn log_in(browser: &mut Browser, token: &Token) {
+    browser.fill("token", token.reveal());
+    browser.click("Log in");
+    browser.wait_until("!document.getElementById('token')?.checkVisibility()");
+}
+
 #[test]
 #[ignore = "needs Chromium; run `cargo xtask ignored`"]
-fn page_tracks_leader_and_fails_over() {
+fn page_tracks_leader() {
     let mut cluster = TestCluster::start(3, "");
     let leader = cluster.leader();
     let visited = leader % 3 + 1;
@@ -43,12 +64,6 @@ fn page_tracks_leader_and_fails_over() {
     cluster.restart(leader);
     browser.wait_until(IS_HEALTHY);
     assert!(browser.errors().is_empty(), "{:?}", browser.errors());
-
-    let before = browser.evaluate("location.host");
-    cluster.kill(visited);
-    browser.wait_until(&format!(
-        "location.host !== {before} && document.querySelector('.member.down')"
-    ));
 }
 
 #[test]
@@ -74,6 +89,7 @@ fn page_escapes_markup_and_edits_keys() {
     browser.wait_until(&format!("{rows}.some((row) => row.innerText.startsWith('other'))"));
     browser.click("other");
     browser.click("Remove the key");
+    browser.click("Remove");
     browser.wait_until(&format!("{rows}.length === 1"));
     assert!(browser.errors().is_empty(), "{:?}", browser.errors());
 }

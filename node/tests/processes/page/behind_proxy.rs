@@ -150,6 +150,7 @@ fn large_revision_is_exact(browser: &mut Browser, proxy: &Proxy) {
     browser.fill("prefix", "b");
     browser.click("big");
     browser.click("Remove the key");
+    browser.click("Remove");
     browser.wait_until("!document.getElementById('dialog').open");
     assert!(proxy.requests.lock().unwrap().contains(&format!("/v1/kv/big?expect={LARGE}")));
 }
@@ -181,7 +182,10 @@ fn reported_problems_are_shown(browser: &mut Browser, proxy: &Proxy, member: &Me
             "hint": "delete keys" },
     ]);
 
-    // A member to which the page could fail over.
+    // A member to which the page links during an outage.
+    let mut peer = cluster["members"][0]["status"]["members"][0].clone();
+    peer["node"] = 2.into();
+    cluster["members"][0]["status"]["members"].as_array_mut().unwrap().push(peer);
     let other = json!({ "node": 2, "page": format!("http://{}", proxy.member) });
     cluster["members"].as_array_mut().unwrap().push(other);
     proxy.respond("/v1/cluster", &cluster);
@@ -204,6 +208,7 @@ fn outage_is_shown_everywhere(browser: &mut Browser, proxy: &Proxy) {
     ];
     for (replacement, reason) in faults {
         proxy.replace("/", replacement);
+        browser.click("Retry now");
         browser.wait_for_text("#troubles", reason);
         assert_eq!(browser.text("#verdict"), "State unknown: member 1 does not respond");
         assert_eq!(browser.text("#members tbody td:nth-child(3)"), "unreachable");
@@ -211,9 +216,10 @@ fn outage_is_shown_everywhere(browser: &mut Browser, proxy: &Proxy) {
         assert!(browser.text("#asked").contains("stale"));
         assert!(!browser.text("#found").contains("live"));
     }
-    let link = browser.evaluate("document.querySelector('#troubles a').href");
+    let link = browser.evaluate("document.querySelector('#ways-out a').href");
     assert_eq!(link, format!("http://{}/", proxy.member));
     proxy.restore();
+    browser.click("Retry now");
     browser.wait_until(IS_HEALTHY);
     browser.wait_for_text("#found", "0 keys, live");
 }

@@ -101,12 +101,14 @@ impl Page {
         self.browser.wait_until("document.getElementById('value')");
     }
 
-    /// Opens the dialog of `key`, appends to the value, and presses `button`.
-    fn edit(&mut self, key: &str, appended: &str, button: &str) {
+    /// Opens the dialog of `key`, appends to the value, and presses `buttons` in turn.
+    fn edit(&mut self, key: &str, appended: &str, buttons: &[&str]) {
         self.open(key);
         self.browser
             .evaluate(&format!("document.getElementById('value').value += {}", json!(appended)));
-        self.browser.click(button);
+        for button in buttons {
+            self.browser.click(button);
+        }
         self.browser.wait_until("!document.getElementById('dialog').open");
     }
 
@@ -145,11 +147,11 @@ fn edits_keep_line_endings(page: &mut Page) {
     page.put(cases.map(|(key, value, _)| (key, value.as_bytes())));
     page.put([("binary", &b"\xff\0"[..]), ("ambiguous", "↵\r".as_bytes())]);
     let before = page.stored();
-    page.edit("mixed", "", "Save");
+    page.edit("mixed", "", &["Save"]);
     for key in ["binary", "ambiguous"] {
         page.open(key);
         assert_eq!(page.browser.text("#dialog-buttons"), "Remove the keyClose");
-        // Enter in the name field presses the first `submit` button.
+        // Enter in a field presses the first `submit` button.
         assert_eq!(
             page.browser.evaluate("document.querySelector('#dialog [type=submit]') === null"),
             true
@@ -158,7 +160,7 @@ fn edits_keep_line_endings(page: &mut Page) {
     }
     assert_eq!(page.stored(), before, "saving without an edit writes nothing");
     for (key, ..) in cases {
-        page.edit(key, "x\n", "Save");
+        page.edit(key, "x\n", &["Save"]);
     }
     let after = page.stored();
     for (key, value, appended) in cases {
@@ -175,13 +177,13 @@ fn unusual_names_stay_distinct(page: &mut Page) {
     assert_eq!(page.offered_commands(&["dns\n", "d\u{202e}sn"]), ["", ""]);
     let mut expected = page.stored();
     for name in names {
-        page.edit(name, "2", "Save");
+        page.edit(name, "2", &["Save"]);
     }
     let saved = page.stored();
     assert!(names.iter().all(|name| saved[*name].1 == b"v2"), "{saved:?}");
     page.put(names.map(|name| (name, &b"v3"[..])));
     for name in names {
-        page.edit(name, "", "Remove the key");
+        page.edit(name, "", &["Remove the key", "Remove"]);
         expected.remove(name);
     }
     assert_eq!(page.stored(), expected);
@@ -204,7 +206,7 @@ fn saving_keeps_expiry(page: &mut Page) {
         page.browser.wait_for_text("#dialog", "expires in 9 min");
         assert!(page.browser.text("#command pre").contains(" --keep-ttl "));
         page.browser.click("Close");
-        page.edit(key, "2", "Save");
+        page.edit(key, "2", &["Save"]);
         assert_eq!(page.stored()[key].1, b"v2");
     }
     // Once the page lists a later write, the rows are up to date.

@@ -2,7 +2,8 @@
 // to kill, pause and partition members.
 
 import { collectLinks, collectMembers, drawCluster } from "./cluster.js";
-import { byId, element, find, sleep } from "./modules/dom.js";
+import { byId, element, find, updateChildren } from "./modules/dom.js";
+import { repeat, retryNow } from "./modules/retry.js";
 
 /** @import { Member, MemberView } from "./cluster.js" */
 /**
@@ -23,7 +24,7 @@ const diagram = find("#islands", SVGSVGElement);
 let collected = /** @type {Member[]} */ ([]);
 
 /**
- * Creates a button that posts to `path`. The path is also its id, so that focus survives a redraw.
+ * Creates a button that posts to `path`.
  * @param {string} text
  * @param {string} path
  */
@@ -31,37 +32,25 @@ function button(text, path) {
   return element("button", {
     type: "button",
     textContent: text,
-    id: path,
     onclick: async () => {
       await fetch(path, { method: "POST" });
-      refresh();
+      retryNow();
     },
   });
-}
-
-/**
- * Replaces an element's children, and restores the keyboard focus.
- * @param {Element} parent
- * @param {Element[]} children
- */
-function replace(parent, ...children) {
-  const focusedId = document.activeElement?.id;
-  parent.replaceChildren(...children);
-  [...parent.querySelectorAll("button")].find(({ id }) => id === focusedId)?.focus();
 }
 
 /** @param {State} state */
 function show({ acknowledged, members, islands, asked, views }) {
   byId("acknowledged").textContent = String(acknowledged);
-  replace(
+  updateChildren(
     byId("cuts"),
-    ...islands.map(({ name, cut }) =>
+    islands.map(({ name, cut }) =>
       button(cut ? `Reconnect ${name}` : `Cut off ${name}`, `/${cut ? "join" : "cut"}/${name}`),
     ),
   );
-  replace(
+  updateChildren(
     find("#members tbody", HTMLElement),
-    ...members.map(({ node, runs, holds }) => {
+    members.map(({ node, runs, holds }) => {
       const actions = {
         running: [
           ["Kill", "kill"],
@@ -116,12 +105,10 @@ function showOutage(verdict) {
 async function refresh() {
   try {
     show(await (await fetch("/state", { cache: "no-store" })).json());
-  } catch {
+  } catch (error) {
     showOutage("The demo has ended");
+    throw error;
   }
 }
 
-for (;;) {
-  await refresh();
-  await sleep(POLL_INTERVAL_MS);
-}
+repeat(refresh, POLL_INTERVAL_MS);

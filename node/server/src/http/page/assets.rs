@@ -29,6 +29,7 @@ const ASSETS: &[(&str, &str, &[&str])] = &[
     ("/modules/membership.js", SCRIPT, &[include_str!("modules/membership.js")]),
     ("/modules/overview.js", SCRIPT, &[include_str!("modules/overview.js")]),
     ("/modules/poll.js", SCRIPT, &[include_str!("modules/poll.js")]),
+    ("/modules/retry.js", SCRIPT, &[include_str!("modules/retry.js")]),
     ("/modules/shell.js", SCRIPT, &[include_str!("modules/shell.js")]),
     ("/modules/state.js", SCRIPT, &[include_str!("modules/state.js")]),
     ("/modules/values.js", SCRIPT, &[include_str!("modules/values.js")]),

@@ -1,6 +1,8 @@
 // The client of the member's HTTP API, and the access token. A reverse proxy may stand between the
 // page and the member, so a response counts as the member's only if it has the expected form.
 
+import { toSentence } from "./format.js";
+
 /** @typedef {number | string} Integer A 64-bit integer; a string of digits if it exceeds 2^53. */
 /**
  * @typedef {object} RequestOptions
@@ -16,7 +18,10 @@ export const IS_UNDER_SUB_PATH = BASE.pathname !== "/";
 /** Other paths of the same origin may lead to other clusters, which must not get the token. */
 const TOKEN_ITEM = IS_UNDER_SUB_PATH ? `token ${BASE.pathname}` : "token";
 
-/** Dispatches `unauthorized` if the member requires a token, or rejects the stored one. */
+/**
+ * Dispatches `unauthorized` if the member requires a token, or rejects the stored one, and `edited`
+ * with the name of a key or counter that the user has changed.
+ */
 export const events = new EventTarget();
 
 /**
@@ -36,17 +41,27 @@ export function storeToken(token) {
   else sessionStorage.setItem(TOKEN_ITEM, token);
 }
 
+/**
+ * Replacements for the API's texts that name headers, routes or parameters, by the kind of error.
+ * @type {Record<string, { detail?: string, hint: string }>}
+ */
+const PAGE_TEXTS = {
+  unauthorized: { detail: "this member does not know the token", hint: "enter another one" },
+  conflict: { hint: "nothing was changed: close this dialog, and open it again" },
+  unavailable: { hint: "try again later, or on another member's page" },
+  "unknown outcome": {
+    detail: "the change may or may not have been applied",
+    hint: "check before you repeat it",
+  },
+};
+
 /** An error response from the member. */
 export class ApiError extends Error {
-  /**
-   * @param {number} status
-   * @param {{ detail: string, hint?: string }} problem
-   */
-  constructor(status, { detail, hint }) {
-    /** @param {string} text */
-    const sentence = (text) => `${text.charAt(0).toUpperCase()}${text.slice(1)}.`;
-    super(hint ? `${sentence(detail)} ${sentence(hint)}` : sentence(detail));
-    this.status = status;
+  /** @param {{ error: string, detail: string, hint?: string }} problem */
+  constructor(problem) {
+    const { detail, hint } = { ...problem, ...PAGE_TEXTS[problem.error] };
+    super(hint ? `${toSentence(detail)} ${toSentence(hint)}` : toSentence(detail));
+    this.kind = problem.error;
   }
 }
 
@@ -61,7 +76,6 @@ export class NoResponse extends Error {
       ? `The response (status ${response.status}) is from a proxy, not from the member.`
       : "The member did not respond.";
     super(method === "GET" ? cause : `${cause} The change may or may not have been applied.`);
-    this.isFromProxy = Boolean(response);
   }
 }
 
@@ -111,7 +125,7 @@ async function send(method, path, { body, headers = {}, timeoutMs = 12000, signa
   if (response.status === 401 && token === storedToken()) {
     events.dispatchEvent(new Event("unauthorized"));
   }
-  throw new ApiError(response.status, problem);
+  throw new ApiError(problem);
 }
 
 /**

@@ -1,6 +1,6 @@
 // The charts of the last ten minutes.
 
-import { byId, element } from "./dom.js";
+import { byId, element, updateChildren } from "./dom.js";
 import { formatBytes, formatMicros } from "./format.js";
 
 /** @import { Integer } from "./api.js" */
@@ -80,8 +80,9 @@ export function showCharts(samples) {
       formatTick: (bytes) => formatBytes(bytes).replace(".0", ""),
     },
   ];
-  byId("curves").replaceChildren(
-    ...charts.map((chart) => drawChart(chart, samples[0].at_ms, last.at_ms)),
+  updateChildren(
+    byId("curves"),
+    charts.map((chart) => drawChart(chart, samples[0].at_ms, last.at_ms)),
   );
 }
 

@@ -2,11 +2,12 @@
 // downloaded only on request.
 
 import { ApiError, request } from "./api.js";
-import { byId, element, find, revealed, sleep, updateChildren } from "./dom.js";
+import { byId, element, find, revealed, showText, updateChildren } from "./dom.js";
 import { editCounter, editKey, openKey } from "./editor.js";
 import { count, escape, formatDuration } from "./format.js";
 import { readKey } from "./keys.js";
-import { POLL_INTERVAL_MS, state } from "./state.js";
+import { repeat } from "./retry.js";
+import { isDataStale, POLL_INTERVAL_MS, state } from "./state.js";
 import { fromBase64, preview } from "./values.js";
 
 /** @import { Integer } from "./api.js" */
@@ -19,14 +20,21 @@ import { fromBase64, preview } from "./values.js";
 
 /** The maximum number of keys that are listed and watched. */
 const ROWS_MAX = 500;
+/** The delay between long polls, which return at once while keys keep changing. */
+const WATCH_INTERVAL_MS = 200;
 /** The characters that need no escape in a value: spaces, and the parts of emoji. */
 const ORDINARY_IN_VALUES = [" ", "\u200d", "\ufe0f"];
 
 const body = find("#data tbody", HTMLElement);
 const kind = find("#kind", HTMLSelectElement);
+const prefixField = find("#prefix", HTMLInputElement);
 let watchController = new AbortController();
 /** The state of the list, in words, and whether the rows are outdated. */
 let status = { text: "", hasFailed: false };
+/** The name in the last row, if the table has no room for all names. */
+let lastName = /** @type {string | undefined} */ (undefined);
+/** The number of the user's edits, each of which outdates a list that is too long to watch. */
+let edits = 0;
 
 /** Opens the dialog for a new item of the selected kind. */
 export const createItem = () => (kind.value === "keys" ? editKey() : editCounter());
@@ -36,84 +44,121 @@ export function restartWatch() {
   watchController.abort();
   watchController = new AbortController();
   body.replaceChildren();
+  lastName = undefined;
   showListStatus({ text: "", hasFailed: false });
   byId("data").dataset.kind = kind.value;
-  const prefix = find("#prefix", HTMLInputElement).value.toWellFormed();
-  const query = `prefix=${encodeURIComponent(prefix)}`;
   if (!state.store) return;
+
+  const query = `prefix=${encodeURIComponent(prefixField.value.toWellFormed())}`;
   (kind.value === "keys" ? watchKeys : pollCounters)(query, watchController.signal);
+}
+
+/**
+ * Makes a long list show the user's change of a key or counter. If the table has no room for the
+ * name, the name becomes the prefix.
+ * @param {string} name
+ */
+export function showEdit(name) {
+  edits += 1;
+  if (lastName !== undefined && name > lastName && name.startsWith(prefixField.value)) {
+    prefixField.value = name;
+    restartWatch();
+  }
 }
 
 export function showListStatus(current = status) {
   status = current;
-  const text =
-    state.isStale && !status.hasFailed ? "Stale: the list is not being updated" : status.text;
-  updateChildren(byId("found"), [new Text(text)]);
-  byId("data").classList.toggle("stale", status.hasFailed);
+  const cause = state.isStale ? "this member does not report" : "the cluster is unavailable";
+  showText("found", isDataStale() ? `Stale: ${cause}, so the list is not updated` : status.text);
+  byId("data").classList.toggle("stale", isDataStale() || status.hasFailed);
 }
 
 /**
- * Shows why a request for the list failed, and waits until a retry is due.
- * @param {unknown} error
+ * Requests a page of the list. Shows an error before throwing it.
+ * @param {string} path
+ * @param {string} field
+ * @param {AbortSignal} signal
  */
-function backOff(error) {
-  const text = error instanceof ApiError ? escape(error.message) : "No response; retrying";
-  showListStatus({ text, hasFailed: true });
-  const isDenied = error instanceof ApiError && [401, 403].includes(error.status);
-  return sleep((isDenied ? 10 : 1) * POLL_INTERVAL_MS);
+async function requestPage(path, field, signal) {
+  try {
+    const page = await request("GET", path, field, { signal, timeoutMs: 35000 });
+    signal.throwIfAborted();
+    return page;
+  } catch (error) {
+    const text = error instanceof ApiError ? escape(error.message) : "No response; retrying";
+    if (!signal.aborted) showListStatus({ text, hasFailed: true });
+    throw error;
+  }
 }
 
 /**
- * Lists the keys, then long-polls for changes.
+ * Lists the keys, then long-polls for changes. Only a complete listing can be watched, so one that
+ * is too long is cut off, and repeated after each of the user's edits.
  * @param {string} query
  * @param {AbortSignal} signal
  */
-async function watchKeys(query, signal) {
+function watchKeys(query, signal) {
   /** @type {Map<string, Entry>} */
   const mirror = new Map();
+  /** The entries of the listing that was cut off, whose rows the next one reuses. */
+  let cutOff = new Map(mirror);
+  let cutOffAtEdits = -1;
   let since = "";
   let isComplete = false;
-  countDown(mirror, signal);
-  while (!signal.aborted) {
-    try {
-      // After a failure, don't wait for a change before the list is shown as live again.
-      const timeoutMs = status.hasFailed ? 3000 : 25000;
-      const path = `v1/kv?${query}${since}&values=false&timeout_ms=${timeoutMs}`;
-      /** @type {{ keys: Key[], since: string, reset: boolean, more: boolean }} */
-      const page = await request("GET", path, "since", { signal, timeoutMs: 35000 });
-      if (signal.aborted) return;
-      if (page.reset) {
-        mirror.clear();
-        isComplete = false;
-      }
-      for (const key of page.keys) {
-        const entry = mirror.get(key.key);
-        if (key.removed) mirror.delete(key.key);
-        else mirror.set(key.key, { ...entry, key, expiresAt: expiryOf(key), isNew: isComplete });
-      }
-      since = `&since=${encodeURIComponent(page.since)}`;
-      isComplete ||= !page.more;
-      if (!isComplete && mirror.size <= ROWS_MAX) continue;
-      showKeys(mirror);
-      if (!isComplete) return;
-    } catch (error) {
-      if (!signal.aborted) await backOff(error);
+
+  const update = async () => {
+    if (cutOffAtEdits === edits) return;
+    const editsBefore = edits;
+
+    // After a failure, don't wait for a change before the list is shown as live again.
+    const timeoutMs = status.hasFailed ? 3000 : 25000;
+    const path = `v1/kv?${query}${since}&values=false&timeout_ms=${timeoutMs}`;
+    /** @type {{ keys: Key[], since: string, reset: boolean, more: boolean }} */
+    const page = await requestPage(path, "since", signal);
+
+    if (page.reset) {
+      mirror.clear();
+      isComplete = false;
     }
-  }
+    for (const key of page.keys) {
+      const entry = mirror.get(key.key) ?? cutOff.get(key.key);
+      if (key.removed) mirror.delete(key.key);
+      else mirror.set(key.key, { ...entry, key, expiresAt: expiryOf(key), isNew: isComplete });
+    }
+    since = `&since=${encodeURIComponent(page.since)}`;
+    isComplete ||= !page.more;
+
+    if (isComplete) {
+      cutOff.clear();
+      showKeys(mirror, ", live");
+    } else if (mirror.size > ROWS_MAX) {
+      const time = new Date().toTimeString().slice(0, 8);
+      showKeys(mirror, ` as of ${time}; enter a longer prefix to watch them`);
+      cutOff = new Map(mirror);
+      cutOffAtEdits = editsBefore;
+      since = "";
+    }
+  };
+
+  repeat(update, WATCH_INTERVAL_MS, signal);
+  repeat(() => countDown(mirror), POLL_INTERVAL_MS, signal);
 }
 
 /** @param {Key | undefined} key */
 const expiryOf = (key) => performance.now() + (key?.ttl_ms ?? Infinity);
 
-/** @param {Map<string, Entry>} mirror */
-function showKeys(mirror) {
-  const text =
-    mirror.size <= ROWS_MAX
-      ? `${count(mirror.size, "key")}, live`
-      : `the first ${ROWS_MAX} keys; enter a longer prefix to watch them`;
-  showListStatus({ text, hasFailed: false });
+/**
+ * @param {Map<string, Entry>} mirror
+ * @param {string} freshness The text after the number of keys.
+ */
+function showKeys(mirror, freshness) {
   const entries = [...mirror.values()].sort((a, b) => (a.key.key < b.key.key ? -1 : 1));
   const rows = entries.slice(0, ROWS_MAX).map(keyRow);
+  const isPartial = rows.length < entries.length;
+  lastName = isPartial ? entries[ROWS_MAX - 1].key.key : undefined;
+  const text = `${isPartial ? "the first " : ""}${count(rows.length, "key")}${freshness}`;
+  showListStatus({ text, hasFailed: false });
+
   // Existing rows stay in place, and so keep the focus and the selection.
   const kept = new Set(/** @type {Element[]} */ (rows));
   Array.from(body.children)
@@ -208,33 +253,29 @@ function createRow(name, open, cells) {
 const formatTtl = (expiresAt) => formatDuration(Math.max(1000, expiresAt - performance.now()));
 
 /**
- * Updates the remaining TTLs each second. A renewal does not notify watchers, so a key that
- * outlives its listed TTL is read again.
+ * Updates the remaining TTLs. A renewal does not notify watchers, so a key that outlives its listed
+ * TTL is read again.
  * @param {Map<string, Entry>} mirror
- * @param {AbortSignal} signal
  */
-async function countDown(mirror, signal) {
+async function countDown(mirror) {
   const READS_MAX = 4;
-  while (!signal.aborted) {
-    await sleep(POLL_INTERVAL_MS);
-    const entries = [...mirror.values()].filter(
-      ({ row, expiresAt }) => row && expiresAt < Infinity,
-    );
-    entries.sort((a, b) => a.expiresAt - b.expiresAt);
-    const overdue = entries.filter(
-      ({ expiresAt }) => expiresAt < performance.now() && !state.isStale,
-    );
-    await Promise.allSettled(
-      overdue.slice(0, READS_MAX).map(async (entry) => {
-        entry.expiresAt = expiryOf(await readKey(entry.key.key, { values: false }));
-      }),
-    );
-    // A key may have changed during the reads.
-    for (const { row, expiresAt } of entries.filter((it) => mirror.get(it.key.key) === it)) {
-      row
-        ?.querySelector(".ttl")
-        ?.replaceChildren(expiresAt < Infinity ? formatTtl(expiresAt) : "expired");
-    }
+  const entries = [...mirror.values()].filter(({ row, expiresAt }) => row && expiresAt < Infinity);
+  entries.sort((a, b) => a.expiresAt - b.expiresAt);
+
+  const overdue = entries.filter(
+    ({ expiresAt }) => expiresAt < performance.now() && !isDataStale(),
+  );
+  await Promise.all(
+    overdue.slice(0, READS_MAX).map(async (entry) => {
+      entry.expiresAt = expiryOf(await readKey(entry.key.key, { values: false }));
+    }),
+  );
+
+  // A key may have changed during the reads.
+  for (const { row, expiresAt } of entries.filter((it) => mirror.get(it.key.key) === it)) {
+    row
+      ?.querySelector(".ttl")
+      ?.replaceChildren(expiresAt < Infinity ? formatTtl(expiresAt) : "expired");
   }
 }
 
@@ -242,30 +283,21 @@ async function countDown(mirror, signal) {
  * @param {string} query
  * @param {AbortSignal} signal
  */
-async function pollCounters(query, signal) {
-  while (!signal.aborted) {
-    try {
-      /** @type {{ counters: { name: string, value: Integer }[], more: boolean }} */
-      const { counters, more } = await request("GET", `v1/counters?${query}`, "counters", {
-        signal,
-      });
-      if (signal.aborted) return;
-      const shown = counters.slice(0, ROWS_MAX);
-      const total = count(shown.length, "counter");
-      const isPartial = more || shown.length < counters.length;
-      showListStatus({
-        text: isPartial ? `the first ${total}` : `${total}, live`,
-        hasFailed: false,
-      });
-      updateChildren(
-        body,
-        shown.map(({ name, value }) =>
-          createRow(name, editCounter, [element("td", {}, element("code", {}, String(value)))]),
-        ),
-      );
-      await sleep(POLL_INTERVAL_MS);
-    } catch (error) {
-      if (!signal.aborted) await backOff(error);
-    }
-  }
+function pollCounters(query, signal) {
+  const update = async () => {
+    /** @type {{ counters: { name: string, value: Integer }[], more: boolean }} */
+    const { counters, more } = await requestPage(`v1/counters?${query}`, "counters", signal);
+
+    const shown = counters.slice(0, ROWS_MAX);
+    const isPartial = more || shown.length < counters.length;
+    lastName = isPartial ? shown.at(-1)?.name : undefined;
+    const text = `${isPartial ? "the first " : ""}${count(shown.length, "counter")}, live`;
+    showListStatus({ text, hasFailed: false });
+
+    const rows = shown.map(({ name, value }) =>
+      createRow(name, editCounter, [element("td", {}, element("code", {}, String(value)))]),
+    );
+    updateChildren(body, rows);
+  };
+  repeat(update, POLL_INTERVAL_MS, signal);
 }

@@ -36,17 +36,33 @@ export function element(name, properties, ...children) {
 }
 
 /**
- * Replaces the children of `parent` unless they are equal to `children`, so that an update without
- * a change keeps the focus and the selection, and is not announced by screen readers.
- * @param {Element} parent
+ * Makes the children of `parent` equal to `children`, and replaces only the nodes that differ. The
+ * others keep the focus, the selection and a click in progress, and screen readers stay silent.
+ * @param {Node} parent
  * @param {Node[]} children
  */
 export function updateChildren(parent, children) {
-  const isUnchanged =
-    parent.childNodes.length === children.length &&
-    children.every((child, index) => child.isEqualNode(parent.childNodes[index]));
-  if (!isUnchanged) parent.replaceChildren(...children);
+  const previous = [...parent.childNodes];
+  for (const surplus of previous.slice(children.length)) surplus.remove();
+
+  for (const [index, child] of children.entries()) {
+    const old = previous[index];
+    if (!old) parent.appendChild(child);
+    else if (old.isEqualNode(child)) continue;
+    else if (differsOnlyInside(old, child)) updateChildren(old, [...child.childNodes]);
+    else old.replaceWith(child);
+  }
 }
+
+/** @type {(id: string, text: string) => void} */
+export const showText = (id, text) => updateChildren(byId(id), [new Text(text)]);
+
+/**
+ * A button with other content has another click handler too, so it must be replaced as a whole.
+ * @type {(old: Node, next: Node) => boolean}
+ */
+const differsOnlyInside = (old, next) =>
+  !(old instanceof HTMLButtonElement) && old.cloneNode().isEqualNode(next.cloneNode());
 
 /**
  * Returns nodes that show the invisible characters of `text` as highlighted escapes, which can't be
@@ -65,6 +81,3 @@ export function revealed(text, exempt = []) {
     );
   });
 }
-
-/** @param {number} ms */
-export const sleep = (ms) => new Promise((done) => setTimeout(done, ms));

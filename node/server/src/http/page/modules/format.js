@@ -19,6 +19,9 @@ export const escapeCharacter = (character) =>
  */
 export const escape = (text) => text.replace(INVISIBLE, escapeCharacter);
 
+/** @param {string} text */
+export const toSentence = (text) => `${text.charAt(0).toUpperCase()}${text.slice(1)}.`;
+
 /** @type {(number: number | string, noun: string) => string} */
 export const count = (number, noun) => `${number} ${noun}${number === 1 ? "" : "s"}`;
 

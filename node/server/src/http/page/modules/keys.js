@@ -8,7 +8,7 @@ import { isSafeInPath, request } from "./api.js";
  * @typedef {{ key: string, revision: Integer, value?: string, ttl_ms?: number,
  *   removed?: true }} Key
  */
-/** @typedef {{ name: string, revision: Integer, hasTtl: boolean }} Target A key at one revision. */
+/** @typedef {{ name: string, revision: Integer }} Target A key at one revision. */
 
 /**
  * Returns the current state of a key, or undefined if the key does not exist.
@@ -24,15 +24,15 @@ export async function readKey(name, { values = true } = {}) {
  * Writes a key if it still has the expected revision.
  * @param {Target} target
  * @param {string} text
- * @param {number} [ttlMs] The TTL of a new key. An existing key keeps its expiry time.
+ * @param {{ ttl_ms?: number, keep_ttl?: true }} expiry Without either, the key is permanent.
  */
-export function writeKey(target, text, ttlMs) {
+export function writeKey(target, text, expiry) {
   if (isSafeInPath(target.name)) {
-    const ttl = ttlMs ? `&ttl_ms=${ttlMs}` : "";
-    const path = pathOf(target) + (target.hasTtl ? "&keep_ttl=true" : ttl);
-    return request("PUT", path, "revision", { body: new TextEncoder().encode(text) });
+    const params = Object.entries(expiry).map(([name, value]) => `&${name}=${value}`);
+    const body = new TextEncoder().encode(text);
+    return request("PUT", pathOf(target) + params.join(""), "revision", { body });
   }
-  const put = JSON.stringify({ text, ttl_ms: ttlMs, keep_ttl: target.hasTtl || undefined });
+  const put = JSON.stringify({ text, ...expiry });
   return transact(target, `"put":{${JSON.stringify(target.name)}:${put}}`);
 }
 

@@ -2,7 +2,7 @@
 
 import { collectMembers } from "../cluster.js";
 import { download, request } from "./api.js";
-import { close, dialog } from "./dialog.js";
+import { dialog } from "./dialog.js";
 import { byId, element } from "./dom.js";
 import { count } from "./format.js";
 import { command, localCommand } from "./shell.js";
@@ -16,12 +16,7 @@ export function transfer(node) {
     title: `Transfer leadership to member ${node}`,
     text: ["Writes pause briefly during the transfer."],
     line: () => command("transfer", [], { to: node }),
-    buttons: [
-      {
-        name: "Transfer",
-        run: () => request("POST", `v1/transfer?to=${node}`, "leader").then(close),
-      },
-    ],
+    buttons: [{ name: "Transfer", run: () => request("POST", `v1/transfer?to=${node}`, "leader") }],
   });
 }
 
@@ -62,13 +57,7 @@ function confirmChange(node, { verb, change, text }) {
     title,
     text: [text],
     line: () => command(`members ${verb.toLowerCase()}`, [node], { expect }),
-    buttons: [
-      {
-        name: title,
-        danger: true,
-        run: () => request("POST", path, "index", { body }).then(close),
-      },
-    ],
+    buttons: [{ name: title, danger: true, run: () => request("POST", path, "index", { body }) }],
   });
 }
 
@@ -136,7 +125,6 @@ export function backup() {
           link.download = `${byId("cluster").textContent}-${time}.backup`;
           link.click();
           setTimeout(() => URL.revokeObjectURL(link.href), 60000);
-          close();
         },
       },
     ],

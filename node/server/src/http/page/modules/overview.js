@@ -2,10 +2,12 @@
 
 import { collectLinks, collectMembers, drawCluster } from "../cluster.js";
 import { ApiError, NoResponse } from "./api.js";
-import { byId, element, find, updateChildren } from "./dom.js";
-import { count, escape, formatBytes, formatDuration, formatMicros } from "./format.js";
+import { byId, element, find, showText, updateChildren } from "./dom.js";
+import { count, escape, formatBytes, formatDuration, formatMicros, toSentence } from "./format.js";
+import { forgetToken } from "./login.js";
 import { remove, replace, transfer } from "./membership.js";
-import { applyRole, isOnWitness, state } from "./state.js";
+import { retryNow } from "./retry.js";
+import { applyRole, isDataStale, isOnWitness, state } from "./state.js";
 
 /** @import { Member } from "../cluster.js" */
 /** @import { Id, Link } from "../picture.js" */
@@ -24,16 +26,23 @@ import { applyRole, isOnWitness, state } from "./state.js";
  * @property {number} open_requests
  */
 
+/** The last known URL of each member's page. A report lacks the members that are unreachable. */
+const pageUrls = /** @type {Map<Id, string>} */ (new Map());
+
 /** Shows the state that the member has just reported. */
 export function showCluster() {
   const members = collectMembers(state.memberId, state.views, state.members);
   const links = collectLinks(members);
   const own = members.find((member) => member.node === state.memberId)?.status;
   if (!own) throw new Error("The response lacks the member's own status.");
-  byId("cluster").textContent = escape(own.cluster);
+  showText("cluster", escape(own.cluster));
   document.title = `${escape(own.cluster)} – Holm`;
   const limits = state.prefixes ? `, limited to ${state.prefixes.map(escape).join(", ")}` : "";
-  byId("role").textContent = `Role: ${state.role}${limits}`;
+  showText("role", `Role: ${state.role}${limits}`);
+
+  for (const { node, page } of state.views) {
+    if (page) pageUrls.set(node, `${page}/`);
+  }
 
   showVersions();
   showTimeouts();
@@ -70,13 +79,12 @@ function showWitness(members) {
   if (!witness) return;
   const member = members.find(({ node }) => node === witness.node);
   if (member?.status?.role === "follower") member.witnessRole = `witness (${witness.state})`;
-  byId("witness").textContent =
+  showText(
+    "witness",
     `Member ${witness.node} is the witness: it relays and votes, and holds no data.` +
-    (isOnWitness() ? " To see the data or change the cluster, open another member's page." : "");
+      (isOnWitness() ? " To see the data or change the cluster, open another member's page." : ""),
+  );
 }
-
-/** @param {string} text */
-const toSentence = (text) => `${text.charAt(0).toUpperCase()}${text.slice(1)}.`;
 
 /** Shows the losses that the cluster would not survive. */
 function showFaultTolerance() {
@@ -89,14 +97,14 @@ function showFaultTolerance() {
   const summary = names.length
     ? `No quorum would remain after the loss of: ${names.join(", ")}.`
     : `A quorum would remain after the loss of any one ${kinds}.`;
-  byId("fault-tolerance").textContent = escape(summary);
+  showText("fault-tolerance", escape(summary));
 }
 
 /** Shows the version of the state. */
 function showVersions() {
   byId("versions").hidden = !state.versions;
   if (!state.versions) return;
-  byId("versions").textContent = `The state has version ${state.versions.state_version}.`;
+  showText("versions", `The state has version ${state.versions.state_version}.`);
 }
 
 /** Shows the timeouts in effect on the member that serves the page. */
@@ -104,12 +112,14 @@ function showTimeouts() {
   const own = state.timeouts;
   byId("timeouts").hidden = !own;
   if (!own) return;
-  byId("timeouts").textContent =
+  showText(
+    "timeouts",
     `This member has priority ${own.priority} and a round trip of ${own.round_trip_ms} ms to a ` +
-    `quorum. Its ${own.adaptive ? "adaptive" : "fixed"} election timeout is ` +
-    `${own.election_timeout_ms} ms (configured: ${own.base_election_timeout_ms} ms), its ` +
-    `heartbeat interval ${own.heartbeat_ms} ms, and its request timeout ` +
-    `${own.request_timeout_ms} ms.`;
+      `quorum. Its ${own.adaptive ? "adaptive" : "fixed"} election timeout is ` +
+      `${own.election_timeout_ms} ms (configured: ${own.base_election_timeout_ms} ms), its ` +
+      `heartbeat interval ${own.heartbeat_ms} ms, and its request timeout ` +
+      `${own.request_timeout_ms} ms.`,
+  );
 }
 
 /** Shows the size of the store. */
@@ -119,8 +129,10 @@ function showStore() {
   const { keys, bytes, limit_bytes: limit } = state.store;
   const percent = limit ? Math.floor((100 * bytes) / limit) : 0;
   const size = formatBytes(bytes) + (limit ? ` of ${formatBytes(limit)}` : "");
-  byId("store").textContent =
-    `The store has ${count(keys, "key")} and uses ${size}${limit ? ` (${percent} %)` : ""}.`;
+  showText(
+    "store",
+    `The store has ${count(keys, "key")} and uses ${size}${limit ? ` (${percent} %)` : ""}.`,
+  );
   const isNearlyFull = state.problems.some((problem) => problem.code === "store_full");
   byId("store").classList.toggle("warn", isNearlyFull);
 }
@@ -141,26 +153,37 @@ export function showOutage(source, failure) {
     isDown: true,
     isUnknown: isRefused || member.node !== state.memberId,
   }));
-  const links = otherPages().map(({ node, url }) =>
-    element("a", { href: url }, `Open the page of member ${node}`),
-  );
   const reason = escape((failure ?? new NoResponse("GET")).message);
   const event = isRefused ? "refuses the page's requests" : "does not respond";
   byId("verdict").className = "ill";
-  show(`State unknown: ${source.toLowerCase()} ${event}`, [reason, ...links], members, []);
+  show(`State unknown: ${source.toLowerCase()} ${event}`, [reason], members, []);
 }
 
-/** Returns the URLs of the other members' pages, which don't lead through this page's proxy. */
-export function otherPages() {
+/**
+ * Offers links to the other members while this one can't serve current data.
+ * @param {Member[]} members
+ */
+function showWaysOut(members) {
+  const links = isDataStale() || isOnWitness() ? members.flatMap(pageLink) : [];
+  const retry = element("button", { type: "button", onclick: retryNow }, "Retry now");
+  updateChildren(byId("ways-out"), state.isStale ? [...links, retry] : links);
+}
+
+/**
+ * Returns a link to another member's page, or none. The link does not lead through a proxy.
+ * @param {Member} member
+ */
+function pageLink({ node }) {
+  const href = pageUrls.get(node) ?? "";
+  if (node === state.memberId || !/^https?:\/\//.test(href)) return [];
+
+  // A loopback address on another machine would lead to the browser's own machine.
   /** @param {string} url */
   const isLoopback = (url) => /^https?:\/\/(localhost|127(\.\d+){3}|\[::1\])[:/]/.test(url);
-  return (
-    state.views
-      .map(({ node, page }) => ({ node, url: `${page}/` }))
-      .filter(({ node, url }) => node !== state.memberId && /^https?:\/\//.test(url))
-      // A loopback address on another machine would lead to the browser's own machine.
-      .filter(({ url }) => !isLoopback(url) || isLoopback(location.href))
-  );
+  if (isLoopback(href) && !isLoopback(location.href)) return [];
+
+  // The other page has another origin, so its "Log out" can't remove this member's token.
+  return [element("a", { href, onclick: forgetToken }, `Open the page of member ${node}`)];
 }
 
 /**
@@ -170,20 +193,21 @@ export function otherPages() {
  * @param {Link[]} links
  */
 function show(verdict, problems, members, links) {
-  updateChildren(byId("verdict"), [new Text(verdict)]);
+  showText("verdict", verdict);
   updateChildren(
     byId("troubles"),
     problems.map((problem) => element("li", {}, problem)),
   );
+  showWaysOut(members);
+
   const diagram = find("#islands", SVGSVGElement);
   drawCluster(diagram, members, links);
   diagram.ariaLabel = `${verdict}. The table below has the details.`;
-  const body = find("#members tbody", HTMLElement);
-  // Keep the keyboard focus on the same button when the rows are replaced.
-  const focused = body.contains(document.activeElement) ? document.activeElement?.ariaLabel : null;
-  body.replaceChildren(...members.map(memberRow));
-  applyRole();
-  [...body.querySelectorAll("button")].find((button) => button.ariaLabel === focused)?.focus();
+
+  // The role changes the buttons, so the new rows need it before they are compared with the old.
+  const rows = members.map(memberRow);
+  for (const parent of [document, ...rows]) applyRole(parent);
+  updateChildren(find("#members tbody", HTMLElement), rows);
 }
 
 /** @param {Member} member */
@@ -254,7 +278,7 @@ function describeDisk(status) {
 /** @param {Courier[]} couriers */
 export function showCouriers(couriers) {
   byId("couriers").hidden = couriers.length === 0;
-  find("#couriers tbody", HTMLElement).replaceChildren(...couriers.map(courierRow));
+  updateChildren(find("#couriers tbody", HTMLElement), couriers.map(courierRow));
 }
 
 /** @param {Courier} courier */

@@ -1,20 +1,17 @@
-// Polls the member, detects that it has stopped responding, and fails over to another member.
+// Polls the member, and detects that it has stopped responding.
 
-import { ApiError, IS_UNDER_SUB_PATH, NoResponse, request, storedToken } from "./api.js";
+import { ApiError, NoResponse, request, storedToken } from "./api.js";
 import { showCharts } from "./charts.js";
 import { restartWatch, showListStatus } from "./data.js";
 import { isLoginOpen } from "./dialog.js";
-import { byId, sleep } from "./dom.js";
+import { byId, showText } from "./dom.js";
 import { formatDuration } from "./format.js";
-import { otherPages, showCluster, showCouriers, showOutage } from "./overview.js";
-import { POLL_INTERVAL_MS, state } from "./state.js";
+import { showCluster, showCouriers, showOutage } from "./overview.js";
+import { HIDDEN_DELAY_MS, repeat, retryNow } from "./retry.js";
+import { isDataStale, POLL_INTERVAL_MS, state } from "./state.js";
 
 /** The time without a response after which the page marks its data as stale. */
 const STALE_AFTER_MS = 3000;
-/** The time without a response after which the page fails over to another member. */
-const FAILOVER_AFTER_MS = 4000;
-/** The extra delay between polls while the tab is hidden. */
-const HIDDEN_DELAY_MS = 4000;
 
 const NO_DIAGNOSIS = {
   code: "refused",
@@ -27,23 +24,20 @@ const NO_DIAGNOSIS = {
 let updatedAt = performance.now();
 /** The error of the latest poll, if the poll failed. */
 let failure = /** @type {Error | null} */ (null);
-/** Ends the delay before the next poll. */
-let wake = () => {};
 
-export const pollNow = () => wake();
+/** Polls the status of all members, the chart samples, the membership and the couriers. */
+export function startPolling() {
+  repeat(updateCluster, POLL_INTERVAL_MS);
 
-/** Polls the status of all members. */
-export async function pollCluster() {
-  for (;;) {
-    if (!isLoginOpen()) await updateCluster();
-    await new Promise((done) => {
-      wake = () => done(null);
-      setTimeout(wake, POLL_INTERVAL_MS + (document.hidden ? HIDDEN_DELAY_MS : 0));
-    });
+  // While the status is missing, its request is the only one that probes the member.
+  for (const update of [updateCharts, updateMembership, updateCouriers]) {
+    const isPaused = () => state.memberId === null || state.isStale || isLoginOpen();
+    repeat(async () => isPaused() || update(), 2 * POLL_INTERVAL_MS);
   }
 }
 
 async function updateCluster() {
+  if (isLoginOpen()) return;
   try {
     // The member waits for its peers for half of the timeout.
     const roundTrips = state.timeouts?.peers.map((peer) => peer.round_trip_ms) ?? [];
@@ -51,7 +45,9 @@ async function updateCluster() {
     const cluster = await request("GET", `v1/cluster?timeout_ms=${timeout}`, "asked", {
       timeoutMs: timeout + 1000,
     });
+
     const wasStale = state.isStale;
+    const lackedData = state.memberId === null || isDataStale();
     const hadStore = Boolean(state.store);
     Object.assign(state, {
       memberId: cluster.asked,
@@ -71,29 +67,16 @@ async function updateCluster() {
     showCluster();
     updatedAt = performance.now();
     failure = null;
+
     // The long poll may hang on a connection from before the outage.
     if (wasStale || hadStore !== Boolean(state.store)) restartWatch();
+    if (lackedData && !isDataStale()) retryNow();
   } catch (error) {
     failure = /** @type {Error} */ (error);
     if (!(error instanceof ApiError || error instanceof NoResponse)) reportError(error);
-  }
-  showFreshness();
-  // Behind a proxy, choosing a member is the proxy's job. Leaving would bypass its TLS and login.
-  const isDirect = failure instanceof NoResponse && !failure.isFromProxy && !IS_UNDER_SUB_PATH;
-  if (isDirect && performance.now() - updatedAt > FAILOVER_AFTER_MS) await failOver();
-}
-
-/** Navigates to the page of another member that responds. */
-async function failOver() {
-  const probes = otherPages().map(async ({ url }) => {
-    // A cross-origin response can't be read, but any response shows that the member is up.
-    await fetch(`${url}health/live`, { mode: "no-cors", signal: AbortSignal.timeout(1500) });
-    return url;
-  });
-  const url = await Promise.any(probes).catch(() => null);
-  if (url) {
-    location.replace(url + location.hash);
-    await sleep(10000);
+    throw error;
+  } finally {
+    showFreshness();
   }
 }
 
@@ -103,42 +86,33 @@ export function showFreshness() {
   state.isStale = age > STALE_AFTER_MS + (document.hidden && !failure ? HIDDEN_DELAY_MS : 0);
   const source = state.memberId === null ? "This member" : `Member ${state.memberId}`;
   const event = failure instanceof ApiError ? "refused requests" : "not responded";
-  const live = state.memberId === null ? "" : `live, from member ${state.memberId}`;
-  byId("asked").textContent =
-    state.isStale && !isLoginOpen()
-      ? `${source} has ${event} for ${formatDuration(age)}; this view is stale`
-      : state.isStale
-        ? "not logged in"
-        : live;
+  const subject = isDataStale() ? "status" : "live,";
+  const live = state.memberId === null ? "" : `${subject} from member ${state.memberId}`;
+  const freshness = state.isStale
+    ? `${source} has ${event} for ${formatDuration(age)}; this view is stale`
+    : live;
+  showText("asked", isLoginOpen() ? "not logged in" : freshness);
   byId("asked").classList.toggle("old", state.isStale);
   document.body.classList.toggle("stale", state.isStale);
+  document.body.classList.toggle("stale-data", isDataStale());
   byId("log-out").hidden = !storedToken();
-  const isUnauthorized = failure instanceof ApiError && failure.status === 401;
+
+  const isUnauthorized = failure instanceof ApiError && failure.kind === "unauthorized";
   const isFirstPollPending = state.memberId === null && (!failure || isUnauthorized);
   if (state.isStale && !isFirstPollPending) showOutage(source, failure);
   showListStatus();
 }
 
-/** Polls the chart samples, the membership and the couriers. */
-export async function pollDetails() {
-  /** @type {(path: string, field: string) => Promise<any>} */
-  const get = (path, field) => request("GET", path, field).catch(() => null);
-  for (;;) {
-    if (state.memberId === null || state.isStale) {
-      await sleep(POLL_INTERVAL_MS / 10);
-      continue;
-    }
-    const [history, members, listed] = await Promise.all([
-      get("v1/history", "samples"),
-      get("v1/members?consistency=local", "members"),
-      // A token that is limited to prefixes may not list the couriers.
-      state.prefixes || !state.store
-        ? { couriers: [] }
-        : get("v1/couriers?consistency=local", "couriers"),
-    ]);
-    if (history) showCharts(history.samples);
-    if (members) state.members = members;
-    if (listed) showCouriers(listed.couriers);
-    await sleep(2 * POLL_INTERVAL_MS);
-  }
+async function updateCharts() {
+  showCharts((await request("GET", "v1/history", "samples")).samples);
+}
+
+async function updateMembership() {
+  state.members = await request("GET", "v1/members?consistency=local", "members");
+}
+
+async function updateCouriers() {
+  // A token that is limited to prefixes may not list the couriers.
+  if (state.prefixes || !state.store) return showCouriers([]);
+  showCouriers((await request("GET", "v1/couriers?consistency=local", "couriers")).couriers);
 }

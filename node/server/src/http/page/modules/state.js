@@ -54,15 +54,21 @@ export const state = {
   isStale: false,
 };
 
+/** Returns whether the data on the page may lack writes that the cluster has accepted. */
+export const isDataStale = () => state.isStale || state.verdict === "unavailable";
+
 /** Returns whether the witness serves the page. */
 export const isOnWitness = () => state.witness?.node === state.memberId;
 
 /** @param {string} role */
 export const hasRole = (role) => ROLES.indexOf(state.role) >= ROLES.indexOf(role);
 
-/** Disables the buttons that the client's role does not permit. */
-export function applyRole() {
-  for (const button of document.querySelectorAll("button")) {
+/**
+ * Disables the buttons in `parent` that the client's role does not permit.
+ * @param {ParentNode} parent
+ */
+export function applyRole(parent) {
+  for (const button of parent.querySelectorAll("button")) {
     const role = button.dataset.needs;
     if (!role) continue;
     button.disabled = !hasRole(role);
