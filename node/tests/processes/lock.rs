@@ -91,10 +91,32 @@ fn lock_goes_to_waiters_in_order_across_members() {
     assert_eq!(waiters.map(|mut waiter| waiter.wait_for_exit()), [Some(0); 3]);
     assert_eq!(cluster.read("order"), "1\n2\n3\nlate\n");
 
-    // The place of a killed waiter delays only the next holder.
-    cluster.json(1, &request("PUT /v1/claims/a%2F.holm-waiter%2Fdead?time_ms=3600000"));
+    // The places of killed waiters delay only the next holder.
+    for name in ["dead1", "dead2", "dead3"] {
+        let path = format!("/v1/claims/a%2F.holm-waiter%2F{name}?time_ms=3600000");
+        cluster.json(1, &request(&format!("PUT {path}")));
+    }
     lock(&cluster, "a --wait 0", "true").ok();
     assert!(!cluster.holm(1, "locks a/.holm-waiter/").ok().contains("dead"));
+}
+
+#[test]
+fn lock_goes_to_live_waiter_whose_place_was_dropped() {
+    let cluster = TestCluster::start(1, "");
+    let places = || cluster.holm(1, "locks a/.holm-waiter/").ok().matches("waiter").count();
+    cluster.json(1, &request("PUT /v1/claims/a?time_ms=3600000"));
+    let mut waiter = cluster.holm(1, "lock a --ttl 1h -- true").stderr(Stdio::null()).background();
+    poll(places, |count| *count == 1);
+
+    // The waiter misses its turn while it is paused.
+    let pid = Pid::from_child(&waiter.0);
+    kill_process(pid, Signal::STOP).unwrap();
+    cluster.json(1, &request("DELETE /v1/claims/a"));
+    lock(&cluster, "a", "true").ok();
+    assert_eq!(places(), 0);
+
+    kill_process(pid, Signal::CONT).unwrap();
+    assert_eq!(waiter.wait_for_exit(), Some(0));
 }
 
 #[test]

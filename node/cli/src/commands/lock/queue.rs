@@ -54,8 +54,8 @@ impl<'a> Queue<'a> {
         }
     }
 
-    /// Returns the places of the waiters that came earlier, in their order, from a member's local
-    /// state. A refused listing counts as empty.
+    /// Returns the places of the waiters that came earlier, from a member's local state.
+    /// A refused listing counts as empty.
     pub(super) async fn list_ahead(&mut self) -> Result<Vec<HeldLock>, Failure> {
         let mut places = Vec::new();
         loop {
@@ -79,7 +79,6 @@ impl<'a> Queue<'a> {
             self.renew_at = Duration::ZERO;
         }
 
-        places.sort_by_key(|place| place.token);
         Ok(places)
     }
 

@@ -22,7 +22,7 @@ const EXIT_BUSY: u8 = 124;
 /// Short jobs need quick reads, so their interval is the time waited, divided by this number.
 const POLL_DIVISOR: u32 = 4;
 const POLL_INTERVAL_MIN: Duration = Duration::from_millis(10);
-/// The time for which a free lock is left to each earlier waiter, which may have been killed.
+/// The time for which a free lock is left to the earlier waiters, which may have been killed.
 const TURN_TIMEOUT: Duration = Duration::from_secs(2);
 /// The time after which a waiter confirms that its member reaches a quorum.
 const CONFIRMATION_INTERVAL: Duration = Duration::from_secs(5);
@@ -164,13 +164,13 @@ impl<'a> Waiter<'a> {
         Ok(lock.map_or_else(Attempt::Unavailable, Attempt::Acquired))
     }
 
-    /// Leaves a free lock to the earlier waiters.
+    /// Leaves a free lock to the earlier waiters, for [`TURN_TIMEOUT`] in all.
     async fn wait_for_turn(&mut self) -> Result<Turn, Failure> {
         let LockArgs { name, client_args, .. } = self.args;
         let mut ahead = self.queue.list_ahead().await?;
         let is_confirmed = ahead.is_empty() || self.confirm_member().await?;
 
-        let mut moved_at = now();
+        let since = now();
         while !ahead.is_empty() {
             let page: Page = fetch_json(client_args, &page_request(name, None)).await?;
             match page.claims.into_iter().find(|claim| claim.key == *name) {
@@ -180,24 +180,13 @@ impl<'a> Waiter<'a> {
                 None => {}
             }
 
-            // Once `--wait` is over, a free lock gets only one more turn to find its holder.
-            let turns = if self.has_time() { ahead.len() } else { 1 };
-            if now() >= moved_at + TURN_TIMEOUT * u32::try_from(turns)? {
-                ahead.truncate(turns);
+            if now() >= since + TURN_TIMEOUT {
                 return Ok(Turn::Own { missed: ahead });
             }
 
             self.queue.keep_place().await;
-            pause(moved_at).await;
-
-            // The list only shrinks, so that members with different states behind a load balancer
-            // can't restart the time forever.
-            let listed = self.queue.list_ahead().await?;
-            let previous_count = ahead.len();
-            ahead.retain(|place| listed.iter().any(|other| other.token == place.token));
-            if ahead.len() < previous_count {
-                moved_at = now();
-            }
+            pause(since).await;
+            ahead = self.queue.list_ahead().await?;
         }
         Ok(Turn::Own { missed: Vec::new() })
     }
