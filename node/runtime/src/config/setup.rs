@@ -204,15 +204,22 @@ pub fn create_credentials(
     create_private_directory(directory).map_err(|error| write_error(directory, &error))?;
 
     let key_path = directory.join(KEY);
+    let secrets_path = directory.join(SECRETS);
+    let secrets = read_secrets()?;
+    let is_copied = read_private_file(SECRETS, &secrets_path, "").is_ok_and(|copy| copy == secrets);
+
     if !key_path.exists() {
+        // An attempt writes the key first, so this file is no earlier attempt's copy.
+        if !is_copied && secrets_path.exists() {
+            let hint = "move it aside, or choose another directory";
+            return Err(FileError::new("", "would be overwritten", hint).in_file(&secrets_path));
+        }
         let header = format!("# The private key of member {node}. Do not share it.\n");
         replace_private_file(&key_path, &key_text(&header, &KeyPair::random()))?;
     }
 
     // An earlier attempt may have copied the wrong file. An equal one may be a read-only mount.
-    let secrets_path = directory.join(SECRETS);
-    let secrets = read_secrets()?;
-    if !read_private_file(SECRETS, &secrets_path, "").is_ok_and(|copy| copy == secrets) {
+    if !is_copied {
         replace_private_file(&secrets_path, &secrets)?;
     }
 
