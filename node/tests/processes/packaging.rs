@@ -198,7 +198,7 @@ fn installed_member_keeps_data_and_agrees_with_commands() {
     assert_eq!(unit.cluster.hits(1), 5);
 
     write_file(&unit.cluster.path("node1/member.key"), "another key", 0o600);
-    unit.cluster.holm(1, &install).fails(1, "member.key exists, and differs");
+    unit.cluster.holm(1, &install).fails(1, "already installed");
 }
 
 #[test]
@@ -222,6 +222,15 @@ fn grown_cluster_is_restored_only_with_current_topology() {
     let ticket = cluster.holm(1, "members invite --learner").ok();
     let flags = cluster.register(2);
     let join = format!("join --ticket {ticket} --member {} {flags}", cluster.peer_address(1));
+
+    // Neither another's secrets nor an installed member's directory is a new member's to use.
+    fs::create_dir_all(cluster.path("node2")).unwrap();
+    for (name, error) in [("secrets", "would be overwritten"), ("holm.toml.retired", "installed")] {
+        let path = cluster.path("node2").join(name);
+        write_file(&path, "another's", 0o600);
+        cluster.holm(1, &join).fails(1, error);
+        fs::remove_file(path).unwrap();
+    }
     cluster.holm(1, &join).ok();
 
     // This is the state after an interruption, with a wrong secret.

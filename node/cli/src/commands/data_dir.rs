@@ -9,6 +9,8 @@ use holm_server::file::{self, Overrides};
 use holm_server::terminal::shell_word;
 use std::path::{Path, PathBuf};
 
+/// The name that `holm install` gives to the configuration in the directory that it has copied.
+pub(super) const RETIRED_CONFIG: &str = "holm.toml.retired";
 const MEMBER_FILES: &str = "this member's files";
 
 /// Returns the directory that the systemd unit provides. Up to 0.1.4, it overrode every file.

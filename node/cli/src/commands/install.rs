@@ -1,19 +1,22 @@
-//! `holm install`: puts a member's files where the systemd unit reads them, and writes the data
-//! directory into them, so that the unit and all commands agree.
+//! `holm install`: copies a member's files and data to where the systemd unit reads them.
 //!
-//! The installed `holm.toml` appears last, so the unit can't start an incomplete installation.
+//! The command refuses what it can't copy before its first change. The order of its steps ensures
+//! that no interruption lets the member start in two places, or on a part of its data:
+//!
+//! 1. The files are copied, with the configuration and the data under temporary names.
+//! 2. The source's `holm.toml` is retired, so that nothing can start.
+//! 3. The data gets its final name, and then the configuration does.
 
 mod data;
 mod disk;
-mod files;
 mod source;
 mod user;
 
+use super::data_dir::RETIRED_CONFIG;
 use super::{Failure, print, print_error};
 use clap::Args;
 use data::Data;
 use disk::at;
-use files::Files;
 use holm_runtime::config::setup::{CONFIG, create_private_directory, parent_directory};
 use holm_server::file::{self, Overrides};
 use holm_server::serve::{Bootstrap, check};
@@ -23,6 +26,7 @@ use source::Source;
 use std::fs::{self, File};
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
+use tempfile::TempDir;
 use user::{Access, User};
 
 pub(super) const EXAMPLES: &str = "\
@@ -31,29 +35,22 @@ Examples:
   systemctl enable --now holm@node1
   holm install /etc/holm/node1       # adapts the files that are already there
 
-Stop the member first, because its data moves to /var/lib/holm/node1. After a failure or an
-interruption, run the command again. It succeeds only if the result passes `holm serve --check`
-without any HOLM_ variable, and the member's user can reach all files.
+The command copies a stopped member's directory, as `holm init` and `holm join` write it:
+  * The regular files go to /etc/holm/node1, and ../topology.toml goes to /etc/holm.
+  * The regular files in `data` go to /var/lib/holm/node1, which becomes the data_dir.
+  * What an absolute path names stays where it is, and keeps its owner. Allow such a data_dir with
+    ReadWritePaths= in `systemctl edit holm@node1`.
 
-Where the files go:
-  * The files beside holm.toml, and those that it names with a relative path, are copied to
-    /etc/holm/node1. A symbolic link becomes a file.
-  * ../topology.toml is copied to /etc/holm. If a different file is there, the member gets its own
-    copy in its directory.
-  * A file with an absolute path stays, because another program may renew it. It is copied if it is
-    in the member's directory, or if the unit can't read it, as in /home, /root and /tmp.
-  * An absolute data_dir outside the member's directory stays. Allow it with ReadWritePaths= in
-    `systemctl edit holm@node1`.
+It renames the original holm.toml to holm.toml.retired, so that the member can't start twice. Delete
+the original files afterwards. After a failure or an interruption, run the command again, and delete
+any /var/lib/holm/unfinished-*.
 
-The original holm.toml gets the new data_dir too, so that it can't start a second, empty member.
-While the data moves, that file is called holm.toml.moving.
+Before its first change, it refuses symbolic links, other subdirectories and relative paths, a file
+that is installed with other contents, and a member that fails `holm serve --check` without any
+HOLM_ variable. It can't tell whether a member with in-memory storage is running.
 
-No installed file is overwritten. If another cluster's member is already installed as node1, rename
-the new member's directory, whose name becomes that of the unit.
-
-For a directory in /etc/holm, the command copies no files. It sets the owners and data_dir, and the
-member may keep running unless data has to move. The command can't tell whether a member with
-in-memory storage is running.";
+For a directory in /etc/holm, it sets data_dir, and the owner of the regular files there and in
+/var/lib/holm/node1. The member may keep running, unless `data` has to be copied.";
 
 /// The permissions with which a directory's group and all others can pass through it.
 const SEARCH_BITS: u32 = 0o011;
@@ -91,7 +88,11 @@ impl Layout {
 
     /// The path of the installed configuration until the installation is complete.
     fn pending_config(&self) -> PathBuf {
-        disk::pending_path(&self.config())
+        self.config().with_added_extension("installing")
+    }
+
+    fn shared_topology(&self) -> PathBuf {
+        self.target.with_file_name("topology.toml")
     }
 }
 
@@ -110,27 +111,66 @@ pub(super) fn run(args: &InstallArgs) -> Result<(), Failure> {
 
     // Everyone may pass through new parent directories. All else is created with a private mode.
     rustix::process::umask(Mode::WGRP | Mode::WOTH);
-    let etc = parent_directory(&layout.target);
-    create_shared_directory(etc, &user)?;
-    create_shared_directory(parent_directory(&layout.state), &user)?;
 
-    // Two installations would compete for the shared topology file.
-    let lock = File::open(etc).map_err(at(etc))?;
-    lock.lock().map_err(at(etc))?;
+    // Two installations at once could both find a name free.
+    let lock = fs::create_dir_all(&root).and_then(|()| File::open(&root)).map_err(at(&root))?;
+    lock.lock().map_err(at(&root))?;
 
-    // Both an earlier run and this one may leave a move of the data unfinished.
-    data::finish_or_undo_move(&layout)?;
-    let result = install(&layout, &user);
-    let cleanup = data::finish_or_undo_move(&layout);
-    let report = result?;
-    cleanup?;
+    // A trailing slash would hide a link.
+    for path in [args.dir.components().as_path(), &layout.target, &layout.state] {
+        disk::refuse_link(path)?;
+    }
+    let source = Source::read(&layout)?;
 
-    // After a power cut, the member must still own its files.
-    rustix::fs::sync();
-
+    // A name that is taken comes first, because no hint may disturb the member that has the name.
+    source.check(&user)?;
     let target = layout.target.display();
+    if source.is_retired() && layout.config().exists() {
+        return print(format!("the member is already installed in {target}\n").as_bytes());
+    }
+
+    let data = Data::find(&source, &layout)?;
+    let _locks = data.lock()?;
+    data.check(&user)?;
+    user.list_foreign_files(&layout.target)?;
+    let summary = check_member(&source.config, data.current_directory())?;
+
+    let report = summary + &install(&layout, &source, &data, &user)?;
     let hint = format!("start it: systemctl enable --now holm@{name}");
     print(format!("{report}the member is installed in {target}; {hint}\n").as_bytes())
+}
+
+/// Makes the changes, and returns their description.
+fn install(layout: &Layout, source: &Source, data: &Data, user: &User) -> Result<String, Failure> {
+    create_shared_directory(parent_directory(&layout.target), user)?;
+    create_shared_directory(parent_directory(&layout.state), user)?;
+    create_private_directory(&layout.target).map_err(at(&layout.target))?;
+
+    let mut report = source.copy_files()?;
+    disk::replace(&layout.pending_config(), &data.adapt_config())?;
+    source.give_files_to(user)?;
+    let copy = data.prepare(user)?;
+    check_member(&layout.pending_config(), copy.as_ref().map(TempDir::path))?;
+
+    // After a power cut, a member that can start must have its directories, and own its files.
+    rustix::fs::sync();
+
+    if !source.is_retired() && (!layout.is_in_place() || data.must_copy()) {
+        disk::rename(&source.config, &layout.source.join(RETIRED_CONFIG))?;
+        report += &format!("renamed {} to {RETIRED_CONFIG}\n", source.config.display());
+    }
+    if let Some(mut copy) = copy {
+        disk::rename(copy.path(), &layout.state)?;
+        copy.disable_cleanup(true);
+        report += &format!("copied the data to {}\n", layout.state.display());
+    }
+    disk::rename(&layout.pending_config(), &layout.config())?;
+
+    if let Some(path) = data.custom_directory().map(Path::display) {
+        let hint = format!("the unit needs ReadWritePaths={path}");
+        print_error(&format!("warning: data_dir stays in {path}; {hint}"));
+    }
+    Ok(report)
 }
 
 /// Creates a directory that all members share, and lets `user` pass through it.
@@ -144,63 +184,13 @@ fn create_shared_directory(path: &Path, user: &User) -> Result<(), String> {
     Ok(())
 }
 
-/// Installs the member, and returns a line for each change.
-fn install(layout: &Layout, user: &User) -> Result<String, Failure> {
-    let source = Source::read(&layout.source.join(CONFIG))?;
-    let data = Data::plan(&source, layout)?;
-    let files = Files::plan(&source, layout, user)?;
-    let config = data.adapt(&files.config);
-
-    // A name that is taken comes first, because no hint may disturb the member that has the name.
-    if !layout.is_in_place() {
-        files.check_conflicts(&config)?;
-    }
-    let _locks = data.lock()?;
-    data.check_conflicts()?;
-
-    // Copies of rejected files would conflict with the corrected ones.
-    let prepare = || {
-        create_private_directory(&layout.target).map_err(at(&layout.target))?;
-        files.copy()?;
-        disk::write_pending(&layout.config(), config.as_bytes())?;
-        check_member(layout, data.origin())?;
-        files.give_to(user)?;
-        data.create_directory(user)
-    };
-    prepare().inspect_err(|_| files.discard())?;
-
-    if data.origin().is_some() {
-        data.copy()?;
-    }
-    let summary = check_member(layout, None)?;
-
-    // The source must not start a second, empty member with the same keys.
-    let mut report = files.report + &data.report();
-    if !layout.is_in_place() {
-        report += &data.redirect_source()?;
-    }
-
-    user.take_tree(&layout.state)?;
-    disk::commit(&layout.config())?;
-    if let Some(warning) = data.warning() {
-        print_error(&warning);
-    }
-    Ok(report + &summary)
-}
-
-/// Runs the checks of `holm serve --check` on the pending configuration, with its data in
-/// `data_dir` if that is given. Ignores the caller's variables, which the unit lacks. Returns the
-/// summary.
-fn check_member(layout: &Layout, data_dir: Option<&Path>) -> Result<String, Failure> {
-    let pending = layout.pending_config();
-    let explain = |error: String| {
-        let original = layout.source.join(CONFIG);
-        let error = error.replace(&*pending.to_string_lossy(), &original.to_string_lossy());
-        format!("the installed member could not start: {error}")
-    };
+/// Runs the checks of `holm serve --check`, with the data in `data_dir` if that is given. Ignores
+/// the caller's variables, which the unit lacks. Returns the summary.
+fn check_member(config: &Path, data_dir: Option<&Path>) -> Result<String, Failure> {
+    let explain = |error: String| format!("the installed member could not start: {error}");
 
     let overrides = Overrides { data_dir: data_dir.map(PathBuf::from), ..Overrides::default() };
-    let loaded = file::load(&pending, &overrides, &<_>::default());
+    let loaded = file::load(config, &overrides, &<_>::default());
     let (config, http) = loaded.map_err(|error| Failure::usage(explain(error.to_string())))?;
 
     let summary = check(config, Bootstrap::IfEmpty).map_err(|error| explain(error.to_string()))?;

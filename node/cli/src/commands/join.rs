@@ -1,6 +1,7 @@
 //! `holm join`: joins a cluster with a ticket, and writes the files that `holm serve` needs. After
 //! an interrupted attempt, running the command again reuses the private key.
 
+use super::data_dir::RETIRED_CONFIG;
 use super::init::serve_command;
 use super::settings::{MemberOverrides, describe_data_dir};
 use super::{Failure, parse_member_address, print};
@@ -123,6 +124,12 @@ pub(super) async fn run(args: &JoinArgs) -> Result<(), Failure> {
             config_path.display()
         );
         return Err(message.into());
+    }
+
+    // A new configuration would let the installed member start a second time.
+    if args.dir.join(RETIRED_CONFIG).exists() {
+        let problem = format!("the member in {} has been installed", args.dir.display());
+        return Err(format!("{problem}; for a new member, choose another --dir").into());
     }
 
     let (proxy, proxy_login) = args.outbound.load().map_err(Failure::usage)?.unzip();

@@ -1,116 +1,153 @@
-//! Chooses the installed member's data directory, and moves existing data there.
-//!
-//! At no point of a move can the member start on missing or partial data, or in two places:
-//!
-//! 1. The source's `holm.toml` is renamed to `holm.toml.moving`, so that nothing can start.
-//! 2. The data is copied and checked.
-//! 3. A new `holm.toml` names the copy. This step commits the move.
-//! 4. The old data is removed, and then `holm.toml.moving`.
+//! Chooses the installed member's data directory, and copies the source's `data` there. The copy
+//! is made under a temporary name, so the unit's directory has either all of the data or none.
 
 use super::Layout;
 use super::disk::{self, at};
-use super::source::{Source, with_path};
+use super::source::{DATA, Source};
 use super::user::{Access, User};
-use crate::commands::Failure;
 use crate::commands::data_dir::{belongs_in, has_files};
-use holm_runtime::config::setup::{
-    CONFIG, create_private_directory, parent_directory, sync_directory,
-};
-use std::fs::{self, File, TryLockError};
-use std::os::unix::fs::{MetadataExt, fchown};
+use holm_runtime::config::setup::{create_private_directory, parent_directory, toml_string};
+use std::fs::{File, Permissions, TryLockError};
+use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
+use tempfile::TempDir;
 
-/// The name of the source's configuration during a move.
-const MOVING_CONFIG: &str = "holm.toml.moving";
 /// The file in a data directory that a running member has locked.
 const LOCK: &str = "lock";
-/// The directories of `/var/lib/holm/NAME` that a system may lack.
-const NEW_DIRECTORIES_MAX: usize = 2;
+const PRIVATE_DIRECTORY_MODE: u32 = 0o700;
 
 /// The data of the member that is being installed.
 pub(super) struct Data<'a> {
-    source: &'a Source,
+    source: &'a Source<'a>,
     layout: &'a Layout,
     /// The installed member's data directory, or `None` for in-memory storage.
     directory: Option<&'a Path>,
-    /// The directory from which data must move to `directory`.
-    origin: Option<&'a Path>,
+    /// The data directory that the source names.
+    origin: Option<PathBuf>,
+    /// The entries of `origin` that belong in the unit's directory.
+    files: Vec<PathBuf>,
 }
 
 impl<'a> Data<'a> {
-    pub(super) fn plan(source: &'a Source, layout: &'a Layout) -> Result<Self, String> {
-        // The operator deletes the source, so even an absolute path into it can't stay.
-        let old = source.data_dir.as_ref().map(|setting| setting.path.as_path());
-        let is_in_source = |old| !layout.is_in_place() && disk::is_within(old, &layout.source);
-        let uses_state =
-            belongs_in(&layout.state, &layout.source.join(CONFIG)) || old.is_some_and(is_in_source);
+    pub(super) fn find(source: &'a Source, layout: &'a Layout) -> Result<Self, String> {
+        let state = layout.state.as_path();
+        let setting = source.data_dir.as_deref();
+        let directory = if belongs_in(state, &source.config) { Some(state) } else { setting };
+        let origin = setting.map(|path| layout.source.join(path).components().collect::<PathBuf>());
 
-        let directory = if uses_state { Some(layout.state.as_path()) } else { old };
-        let must_move = uses_state && !list_old_data(source, layout)?.is_empty();
-        Ok(Self { source, layout, directory, origin: old.filter(|_| must_move) })
+        // The operator deletes the source, and with it any data that has not been copied.
+        let is_standard = origin == Some(layout.source.join(DATA));
+        let is_lost = |path| !layout.is_in_place() && disk::is_within(path, &layout.source);
+        let is_other_relative = setting.is_some_and(Path::is_relative) && !is_standard;
+        if is_other_relative || directory.is_some_and(is_lost) {
+            return Err(format!(
+                "data_dir can't be installed; keep the data in {} and set data_dir to \"{DATA}\", \
+                 or use an absolute path outside the member's directory",
+                layout.source.join(DATA).display()
+            ));
+        }
+
+        let mut files = Vec::new();
+        if let Some(origin) = &origin
+            && directory.is_some_and(|directory| directory == state)
+            && !disk::is_same(origin, state)
+        {
+            disk::refuse_link(origin)?;
+            files = list_data(origin)?;
+        }
+        Ok(Self { source, layout, directory, origin, files })
     }
 
-    pub(super) const fn origin(&self) -> Option<&Path> {
-        self.origin
+    pub(super) const fn must_copy(&self) -> bool {
+        !self.files.is_empty()
+    }
+
+    /// Returns the directory that has the member's data before the installation.
+    pub(super) fn current_directory(&self) -> Option<&Path> {
+        if self.must_copy() { self.origin.as_deref() } else { self.directory }
     }
 
     /// Returns the data directory, unless it is the one that the unit provides.
-    fn custom_directory(&self) -> Option<&Path> {
+    pub(super) fn custom_directory(&self) -> Option<&Path> {
         self.directory.filter(|path| !disk::is_same(path, &self.layout.state))
     }
 
-    /// Returns the data directory, unless the source already names it.
-    fn changed_directory(&self) -> Option<&Path> {
-        let old = self.source.data_dir.as_ref().map(|setting| setting.value.as_path());
-        self.directory.filter(|path| Some(*path) != old)
-    }
+    /// Returns the installed configuration, whose `data_dir` replaces that setting or `storage`.
+    pub(super) fn adapt_config(&self) -> String {
+        let Source { text, data_dir, .. } = self.source;
+        let Some(path) = self.directory.filter(|path| Some(*path) != data_dir.as_deref()) else {
+            return text.clone();
+        };
 
-    /// Returns a configuration's `text` with the installed member's data directory.
-    pub(super) fn adapt(&self, text: &str) -> String {
-        self.changed_directory().map_or(text.into(), |path| with_path(text, "data_dir", path))
+        let sets_storage = |line: &&str| {
+            let name = line.split_once('=').map(|(name, _)| name.trim().trim_matches(['"', '\'']));
+            matches!(name, Some("data_dir" | "storage"))
+        };
+        let setting = format!("data_dir = {}", toml_string(&path.to_string_lossy()));
+        let mut lines: Vec<_> = text.lines().collect();
+        match lines.iter().position(sets_storage) {
+            Some(index) => lines[index] = &setting,
+            None => lines.insert(0, &setting),
+        }
+        lines.join("\n") + "\n"
     }
 
     /// Fails if the member runs, and keeps it from starting until the result is dropped.
     pub(super) fn lock(&self) -> Result<Vec<File>, String> {
         // A change to the package adapts the files of a running member, whose data stays.
-        if self.layout.is_in_place() && self.origin.is_none() {
+        if self.layout.is_in_place() && !self.must_copy() {
             return Ok(Vec::new());
         }
 
-        let old = self.source.data_dir.as_ref().map(|setting| setting.path.as_path());
-        let mut directories: Vec<_> = old.into_iter().chain(self.directory).collect();
+        let mut directories: Vec<_> = self.origin.as_deref().into_iter().collect();
+        directories.extend(self.directory);
         directories.dedup_by(|first, second| disk::is_same(first, second));
         directories.into_iter().filter_map(|path| lock(path).transpose()).collect()
     }
 
-    /// Refuses to mix the data with other files, or to leave it behind.
-    pub(super) fn check_conflicts(&self) -> Result<(), String> {
-        let Layout { source, target, state } = self.layout;
-        if let Some(path) = self.custom_directory()
-            && let Some(name) = path.file_name()
-            && disk::is_same(path, &state.with_file_name(name))
-            && target.with_file_name(name).join(CONFIG).exists()
-            && !self.layout.is_in_place()
-        {
-            let problem = format!("{} belongs to holm@{}", path.display(), name.display());
-            return Err(format!("data_dir: {problem}; for another member, set it to \"data\""));
-        }
+    /// Refuses to leave data behind, to mix it with other files, or to use it without access.
+    pub(super) fn check(&self, user: &User) -> Result<(), String> {
+        let state = &self.layout.state;
+        user.list_foreign_files(state)?;
 
         // The unit lacks the caller's variables, and would start without that data.
         if let Some(path) = std::env::var_os("HOLM_DATA_DIR").map(PathBuf::from)
             && has_files(&path)
-            && !self.origin.into_iter().chain(self.directory).any(|it| disk::is_same(it, &path))
+            && !self.current_directory().is_some_and(|current| disk::is_same(current, &path))
         {
             let problem = format!("{} has files that the unit would not use", path.display());
             return Err(format!("HOLM_DATA_DIR: {problem}; move the value into data_dir"));
         }
 
-        let Some(origin) = self.origin else { return Ok(()) };
-        if [source, state].iter().any(|path| disk::resolve(path).starts_with(disk::resolve(origin)))
-        {
-            return Err(format!("data_dir is the directory of {CONFIG}; give the data its own"));
+        match self.custom_directory() {
+            Some(path) if path.exists() => {
+                user.require(Access::Write, "data_dir", path)?;
+                for file in disk::list(path)?.iter().filter(|path| path.is_file()) {
+                    user.require(Access::Write, "data_dir", file)?;
+                }
+            }
+            Some(path) => user.require(Access::Search, "data_dir", parent_directory(path))?,
+            None => {}
         }
-        if has_files(state) || !list_data(state)?.is_empty() {
+
+        self.check_destination()?;
+        self.files.iter().try_for_each(|file| disk::require_file(file))
+    }
+
+    /// Fails unless the unit's directory already has the data, or a rename can replace it.
+    fn check_destination(&self) -> Result<(), String> {
+        let Layout { source, state, .. } = self.layout;
+        let Some(origin) = self.origin.as_ref().filter(|_| self.must_copy()) else { return Ok(()) };
+        if !state.exists() || self.is_copied()? {
+            return Ok(());
+        }
+
+        let device = |path: &Path| path.metadata().map(|it| it.dev()).map_err(at(path));
+        if !has_files(state) && device(state)? != device(parent_directory(state))? {
+            let hint = format!("copy the files of {} into it, and try again", origin.display());
+            return Err(format!("{} is a mount point; {hint}", state.display()));
+        }
+        if !disk::list(state)?.is_empty() {
             return Err(format!(
                 "both {} and {} have files; move the outdated directory aside, or rename {} if \
                  they are of different members",
@@ -122,140 +159,37 @@ impl<'a> Data<'a> {
         Ok(())
     }
 
-    /// Creates the data directory, gives it to `user`, and checks that the unit can write there.
-    pub(super) fn create_directory(&self, user: &User) -> Result<(), Failure> {
+    /// Returns whether the unit's directory has exactly the data, as after an interrupted run.
+    fn is_copied(&self) -> Result<bool, String> {
+        let state = &self.layout.state;
+        let has_copy = |file: &PathBuf| disk::has_same_bytes(file, &disk::namesake(file, state));
+        Ok(list_data(state)?.len() == self.files.len() && self.files.iter().all(has_copy))
+    }
+
+    /// Creates the data directory for `user`. Returns the copy that must take its place, if any.
+    pub(super) fn prepare(&self, user: &User) -> Result<Option<TempDir>, String> {
         let state = &self.layout.state;
         create_private_directory(state).map_err(at(state))?;
-        user.take_tree(state)?;
+        user.take_directory(state)?;
         user.require(Access::Write, "data_dir", state)?;
 
-        let Some(directory) = self.custom_directory() else { return Ok(()) };
-        let parent = parent_directory(directory);
-        fs::create_dir_all(parent).map_err(at(parent))?;
-        user.require(Access::Search, "data_dir", parent)?;
-
-        // The member's user can edit an installed file, and must not gain a directory by that.
-        // Nor may a mistaken setting give away a directory with other files.
-        let is_members = directory.join(LOCK).exists() || list_data(directory)?.is_empty();
-        let may_take = !directory.exists() || (is_members && !self.layout.is_in_place());
-        create_private_directory(directory).map_err(at(directory))?;
-        let mut paths = disk::list(directory)?;
-        paths.retain(|path| path.is_file());
-        paths.insert(0, disk::resolve(directory));
-        if may_take {
-            user.take(&paths)?;
+        if let Some(path) = self.custom_directory().filter(|path| !path.exists()) {
+            create_private_directory(path).map_err(at(path))?;
+            user.take(&[path.into()])?;
+        }
+        if !self.must_copy() || self.is_copied()? {
+            return Ok(None);
         }
 
-        for path in paths.iter().filter(|path| path.exists()) {
-            user.require(Access::Write, "data_dir", path)?;
+        let mut builder = tempfile::Builder::new();
+        builder.prefix("unfinished-").permissions(Permissions::from_mode(PRIVATE_DIRECTORY_MODE));
+        let copy = builder.tempdir_in(parent_directory(state)).map_err(at(state))?;
+        for file in &self.files {
+            disk::copy(file, &disk::namesake(file, copy.path()))?;
         }
-        Ok(())
+        user.take_directory(copy.path())?;
+        Ok(Some(copy))
     }
-
-    /// Begins a move: disables the configuration, and copies the data.
-    pub(super) fn copy(&self) -> Result<(), String> {
-        let Layout { source, target, state } = self.layout;
-        disk::rename(&source.join(CONFIG), &source.join(MOVING_CONFIG))?;
-
-        // An earlier installation must not start on a partial copy either.
-        let installed = self.layout.config();
-        disk::remove(&installed).and_then(|()| sync_directory(target)).map_err(at(&installed))?;
-
-        for path in list_old_data(self.source, self.layout)? {
-            disk::copy_into(&path, state)?;
-        }
-
-        // The old data is about to go, so the new directories must survive a power cut too.
-        for directory in state.ancestors().take(NEW_DIRECTORIES_MAX + 1) {
-            sync_directory(directory).map_err(at(directory))?;
-        }
-        Ok(())
-    }
-
-    /// Makes the source name the installed member's data directory. Returns a line that says so.
-    pub(super) fn redirect_source(&self) -> Result<String, String> {
-        let Some(directory) = self.changed_directory() else { return Ok(String::new()) };
-        let config = self.layout.source.join(CONFIG);
-
-        // No member can create its data on a read-only medium.
-        let is_writable = rustix::fs::access(&self.layout.source, rustix::fs::Access::WRITE_OK);
-        if is_writable.is_err() && self.origin.is_none() {
-            return Ok(format!("{} is read-only, and keeps its data_dir\n", config.display()));
-        }
-
-        // The user that ran the member before must still be able to read the file.
-        let old = config.metadata().or_else(|_| config.with_file_name(MOVING_CONFIG).metadata());
-        let old = old.map_err(at(&config))?;
-        let file = disk::write_pending(&config, self.adapt(&self.source.text).as_bytes())?;
-
-        // Some file systems have neither owners nor modes.
-        let _ = fchown(&file, Some(old.uid()), Some(old.gid()));
-        let _ = file.set_permissions(old.permissions());
-
-        disk::commit(&config)?;
-        Ok(format!("set data_dir to {} in {} too\n", directory.display(), config.display()))
-    }
-
-    /// Returns a line that says where the data is, if the installation changes that.
-    pub(super) fn report(&self) -> String {
-        let state = self.layout.state.display();
-        match (self.origin, self.changed_directory()) {
-            (Some(origin), _) => format!("moved the data from {} to {state}\n", origin.display()),
-            (None, Some(_)) => format!("set data_dir to {state}\n"),
-            (None, None) => String::new(),
-        }
-    }
-
-    /// Returns a warning if the unit needs a change before it can write the data.
-    pub(super) fn warning(&self) -> Option<String> {
-        let path = self.custom_directory()?.display();
-        Some(format!("warning: data_dir stays in {path}; the unit needs ReadWritePaths={path}"))
-    }
-}
-
-/// Finishes a move that has been committed, and undoes any other.
-pub(super) fn finish_or_undo_move(layout: &Layout) -> Result<(), Failure> {
-    let config = layout.source.join(CONFIG);
-    let moving_config = layout.source.join(MOVING_CONFIG);
-    if !moving_config.exists() {
-        return Ok(());
-    }
-    let old = Source::read(&moving_config)?;
-    let old_data = list_old_data(&old, layout)?;
-
-    // The operator may have moved files since an interruption, so only a proven copy is removed.
-    if !config.exists() {
-        if layout.pending_config().exists() && !old_data.is_empty() {
-            remove_data(&layout.state, &list_data(&layout.state)?)?;
-        }
-        return Ok(disk::rename(&moving_config, &config)?);
-    }
-
-    let new_directory = Source::read(&config)?.data_dir;
-    if new_directory.is_some_and(|new| disk::is_same(&new.path, &layout.state))
-        && has_files(&layout.state)
-        && let Some(old_directory) = old.data_dir
-        && !disk::is_same(&old_directory.path, &layout.state)
-    {
-        remove_data(&old_directory.path, &old_data)?;
-
-        // The directory may be a mount point, or have files that the settings name.
-        let _ = fs::remove_dir(&old_directory.path);
-    }
-    Ok(fs::remove_file(&moving_config).map_err(at(&moving_config))?)
-}
-
-/// Durably removes `entries` of a data directory, and its lock file.
-fn remove_data(directory: &Path, entries: &[PathBuf]) -> Result<(), String> {
-    let _lock = lock(directory)?;
-    for path in entries.iter().chain([&directory.join(LOCK)]) {
-        disk::remove(path).map_err(at(path))?;
-    }
-
-    if directory.exists() {
-        sync_directory(directory).map_err(at(directory))?;
-    }
-    Ok(())
 }
 
 /// Lists a data directory, without the entries that belong to the directory itself.
@@ -265,21 +199,11 @@ fn list_data(directory: &Path) -> Result<Vec<PathBuf>, String> {
     Ok(paths)
 }
 
-/// Lists the data that `source` has outside the unit's directory.
-fn list_old_data(source: &Source, layout: &Layout) -> Result<Vec<PathBuf>, String> {
-    let old = source.data_dir.as_ref().filter(|old| !disk::is_same(&old.path, &layout.state));
-    let Some(old) = old else { return Ok(Vec::new()) };
-
-    let mut paths = list_data(&old.path)?;
-    paths.retain(|path| !source.files.iter().any(|file| disk::is_within(&file.path, path)));
-    Ok(paths)
-}
-
 /// Takes the lock of a data directory. Creates no lock file, because any file in the unit's
 /// directory would make the unit choose it.
 fn lock(directory: &Path) -> Result<Option<File>, String> {
     let path = directory.join(LOCK);
-    if !path.exists() {
+    if !path.is_file() {
         return Ok(None);
     }
 

@@ -1,12 +1,14 @@
 //! The file operations of an installation. Their errors name the path.
 
 use holm_runtime::config::setup::{parent_directory, sync_directory};
+use holm_server::setup::persist;
+use rustix::fs::{Mode, OFlags};
+use rustix::process::geteuid;
 use std::fs::{self, File};
-use std::io::{self, ErrorKind, Write};
-use std::os::unix::fs::OpenOptionsExt;
+use std::io::{self, BufReader, ErrorKind, Read, Write};
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
-
-const PRIVATE_FILE_MODE: u32 = 0o600;
+use tempfile::NamedTempFile;
 
 /// Returns a function that describes an error at `path`.
 pub(super) fn at(path: &Path) -> impl Fn(io::Error) -> String {
@@ -17,45 +19,62 @@ pub(super) fn at(path: &Path) -> impl Fn(io::Error) -> String {
     }
 }
 
-/// Returns the path at which a file is written before it is renamed to `path`. The name is fixed,
-/// so that a second run replaces what an interruption has left.
-pub(super) fn pending_path(path: &Path) -> PathBuf {
-    path.with_added_extension("installing")
+/// Returns the path in `directory` that has the same file name as `path`.
+pub(super) fn namesake(path: &Path, directory: &Path) -> PathBuf {
+    directory.join(path.file_name().unwrap_or_default())
 }
 
-/// Durably writes the next version of `path`, for its owner only. [`commit`] puts it in place.
-pub(super) fn write_pending(path: &Path, bytes: &[u8]) -> Result<File, String> {
-    let pending = pending_path(path);
-    let write = || {
-        remove(&pending)?;
-        let mut options = File::options();
-        let mut file =
-            options.write(true).create_new(true).mode(PRIVATE_FILE_MODE).open(&pending)?;
-        file.write_all(bytes)?;
-        file.sync_all()?;
-        Ok(file)
-    };
-    write().map_err(at(path))
+pub(super) fn refuse_link(path: &Path) -> Result<(), String> {
+    if path.is_symlink() {
+        let hint = "put its target in its place, or name the target by its absolute path";
+        return Err(format!("{} is a symbolic link; {hint}", path.display()));
+    }
+    Ok(())
 }
 
-/// Replaces `path` with the version that [`write_pending`] has written.
-pub(super) fn commit(path: &Path) -> Result<(), String> {
-    rename(&pending_path(path), path)
+pub(super) fn require_file(path: &Path) -> Result<(), String> {
+    refuse_link(path)?;
+    if !path.metadata().map_err(at(path))?.is_file() {
+        let hint = "move it out of the member's directory";
+        return Err(format!("{} is not a regular file; {hint}", path.display()));
+    }
+    Ok(())
+}
+
+/// Returns whether `path` is the only name of a regular file that the caller owns.
+pub(super) fn is_callers_own_file(path: &Path) -> bool {
+    let metadata = path.symlink_metadata();
+    metadata.is_ok_and(|it| it.is_file() && it.nlink() == 1 && it.uid() == geteuid().as_raw())
+}
+
+/// Returns whether two regular files can be read, and are equal.
+pub(super) fn has_same_bytes(first: &Path, second: &Path) -> bool {
+    let open = |path: &Path| path.is_file().then(|| File::open(path).ok()).flatten();
+    let bytes = |file| BufReader::new(file).bytes().map_while(Result::ok);
+    open(first).zip(open(second)).is_some_and(|(one, other)| bytes(one).eq(bytes(other)))
+}
+
+/// Atomically and durably copies a file to a free path, for its owner only.
+pub(super) fn copy(from: &Path, to: &Path) -> Result<(), String> {
+    // The directory's owner may have put a link there since the check.
+    let flags = OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
+    let original = rustix::fs::open(from, flags, Mode::empty()).map_err(io::Error::from);
+    let mut original = File::from(original.map_err(at(from))?);
+
+    let mut copy = NamedTempFile::new_in(parent_directory(to)).map_err(at(to))?;
+    io::copy(&mut original, copy.as_file_mut()).and_then(|_| persist(copy, to)).map_err(at(to))
+}
+
+/// Atomically and durably writes a file, for its owner only.
+pub(super) fn replace(path: &Path, text: &str) -> Result<(), String> {
+    let mut file = NamedTempFile::new_in(parent_directory(path)).map_err(at(path))?;
+    file.write_all(text.as_bytes()).and_then(|()| file.as_file().sync_all()).map_err(at(path))?;
+    rename(file.path(), path)
 }
 
 /// Durably renames a file within its directory.
 pub(super) fn rename(from: &Path, to: &Path) -> Result<(), String> {
     fs::rename(from, to).and_then(|()| sync_directory(parent_directory(to))).map_err(at(to))
-}
-
-/// Removes a file or a whole directory, if it exists.
-pub(super) fn remove(path: &Path) -> io::Result<()> {
-    match path.symlink_metadata() {
-        Ok(metadata) if metadata.is_dir() => fs::remove_dir_all(path),
-        Ok(_) => fs::remove_file(path),
-        Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
-        Err(error) => Err(error),
-    }
 }
 
 /// Returns the sorted paths of a directory's entries. A missing directory has none.
@@ -68,23 +87,6 @@ pub(super) fn list(directory: &Path) -> Result<Vec<PathBuf>, String> {
     }
     paths.sort();
     Ok(paths)
-}
-
-/// Durably copies a file or a whole directory into `directory`. Within a file system, files become
-/// hard links, which need neither space nor time.
-pub(super) fn copy_into(path: &Path, directory: &Path) -> Result<(), String> {
-    let copy = directory.join(path.file_name().unwrap_or_default());
-    let original = path.canonicalize().map_err(at(path))?;
-
-    if original.is_dir() {
-        fs::create_dir(&copy).map_err(at(&copy))?;
-        for entry in list(&original)? {
-            copy_into(&entry, &copy)?;
-        }
-    } else if fs::hard_link(&original, &copy).is_err() {
-        fs::copy(&original, &copy).map_err(at(&copy))?;
-    }
-    File::open(&copy).and_then(|file| file.sync_all()).map_err(at(&copy))
 }
 
 /// Resolves the symbolic links in the part of an absolute path that exists.

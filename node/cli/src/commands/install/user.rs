@@ -1,8 +1,9 @@
 //! The user that runs the member: what it can reach, and what it owns. Other programs do the work,
 //! because a static binary can't look up users in a directory service.
 
-use super::disk::{at, is_within, resolve};
+use super::disk::{at, is_within, list};
 use rustix::process::geteuid;
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 
@@ -67,56 +68,55 @@ impl User {
         }
     }
 
-    /// Returns why the unit lacks this access to `path`, or `None` if it has the access.
-    pub(super) fn find_obstacle(
-        &self,
-        access: Access,
-        path: &Path,
-    ) -> Result<Option<String>, String> {
-        let mut hidden = HIDDEN_DIRECTORIES.iter().map(|name| self.root.join(name));
-        if let Some(directory) = hidden.find(|directory| is_within(path, directory)) {
-            return Ok(Some(format!("the unit hides {}", directory.display())));
-        }
-        if self.can(access, path)? {
-            return Ok(None);
-        }
-
-        let name = &self.name;
-        let resolved = resolve(path);
-        let parents: Vec<_> = resolved.ancestors().skip(1).collect();
-        for parent in parents.into_iter().rev() {
-            if !self.can(Access::Search, parent)? {
-                return Ok(Some(format!("`{name}` can't enter {}", parent.display())));
-            }
-        }
-
-        let verb = match access {
-            Access::Read => "read",
-            Access::Write => "write",
-            Access::Search => "enter",
-        };
-        Ok(Some(format!("`{name}` can't {verb} {}", path.display())))
-    }
-
     /// Fails unless the unit has this access to `path`, which the setting `key` needs.
     pub(super) fn require(&self, access: Access, key: &str, path: &Path) -> Result<(), String> {
-        let Some(obstacle) = self.find_obstacle(access, path)? else { return Ok(()) };
-        let hint = "allow the access or change the setting, and try again";
-        Err(format!("{key}: the member can't use {}, because {obstacle}; {hint}", path.display()))
+        let problem = format!("{key}: the member can't use {}", path.display());
+        let mut hidden = HIDDEN_DIRECTORIES.iter().map(|name| self.root.join(name));
+        if let Some(directory) = hidden.find(|directory| is_within(path, directory)) {
+            let hint = "put it elsewhere, and change the setting";
+            return Err(format!(
+                "{problem}, because the unit hides {}; {hint}",
+                directory.display()
+            ));
+        }
+        if !self.can(access, path)? {
+            let name = &self.name;
+            let hint = format!(
+                "check that it exists, give it to `{name}`, and let that user enter its parents"
+            );
+            return Err(format!("{problem}; {hint}"));
+        }
+        Ok(())
     }
 
-    /// Becomes the owner of a directory, and of all that it contains.
-    pub(super) fn take_tree(&self, directory: &Path) -> Result<(), String> {
-        self.change_owner("-R", &[resolve(directory)])
+    /// Lists the regular files directly in `directory` that have another owner. Fails if one is a
+    /// hard link, because a new owner would get the file under its other names too.
+    pub(super) fn list_foreign_files(&self, directory: &Path) -> Result<Vec<PathBuf>, String> {
+        let mut files = Vec::new();
+        for path in list(directory)? {
+            // A running member deletes files.
+            let Ok(metadata) = path.symlink_metadata() else { continue };
+            if !metadata.is_file() || metadata.uid().to_string() == self.id {
+                continue;
+            }
+            if metadata.nlink() > 1 {
+                return Err(format!("{} is a hard link; replace it with a copy", path.display()));
+            }
+            files.push(path);
+        }
+        Ok(files)
+    }
+
+    /// Becomes the owner of a directory, and of the regular files directly in it.
+    pub(super) fn take_directory(&self, directory: &Path) -> Result<(), String> {
+        let mut paths = self.list_foreign_files(directory)?;
+        paths.push(directory.into());
+        self.take(&paths)
     }
 
     /// Becomes the owner of exactly these paths.
     pub(super) fn take(&self, paths: &[PathBuf]) -> Result<(), String> {
-        self.change_owner("-h", paths)
-    }
-
-    fn change_owner(&self, flag: &str, paths: &[PathBuf]) -> Result<(), String> {
-        let output = run(Command::new("chown").args([flag, "--", &self.name]).args(paths))?;
+        let output = run(Command::new("chown").args(["-h", "--", &self.name]).args(paths))?;
         if !output.status.success() {
             return Err(self.describe_failure("give the files to", &output));
         }
