@@ -171,11 +171,12 @@ impl SnapshotSender {
                 let end = snapshot.length.min(offset.saturating_add(bytes_max));
 
                 // A chunk may always be sent if no other chunk is in flight. Further chunks must
-                // fit into the byte limit, which is 0 after a retransmission.
+                // fit into the byte limit, which is 0 after a retransmission, and while the
+                // follower has stored nothing, because it may have no room.
                 let is_only_chunk = offset <= *stored;
                 let inflight_max = match self.window {
-                    ChunkWindow::Open => self.slow_start.limit(limits.inflight_max),
-                    ChunkWindow::SingleChunk => 0,
+                    ChunkWindow::Open if *stored > 0 => self.slow_start.limit(limits.inflight_max),
+                    ChunkWindow::Open | ChunkWindow::SingleChunk => 0,
                 };
                 if offset == snapshot.length || (!is_only_chunk && end - *stored > inflight_max) {
                     return None;
