@@ -8,6 +8,7 @@ pub(crate) mod identity;
 pub(crate) mod initial_state;
 mod isolation;
 mod rescue;
+mod save_failures;
 pub(crate) mod snapshots;
 pub(crate) mod state_monitor;
 
@@ -67,7 +68,7 @@ impl Machine {
         let exporter = self.snapshots.exporter.as_mut();
         let save_error = exporter.and_then(|exporter| exporter.advance(cx));
         self.monitor.advance(cx, &self.applier, save_error);
-        self.monitor.publish(cx, self.snapshots.problem.as_deref());
+        self.monitor.publish(cx, self.snapshots.failures.problem.as_deref());
 
         // A copy of the database for a follower should end at a later index than the previous one.
         if self.snapshots.needs_entry(&self.applier) {

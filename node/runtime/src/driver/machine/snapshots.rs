@@ -4,6 +4,7 @@
 
 use super::applier_handle::{ApplierHandle, StateKind};
 use super::export::Exporter;
+use super::save_failures::{Purpose, SaveFailures};
 use crate::cluster::error::Error;
 use crate::config::metrics::{CorruptFile, MetricsRecorder};
 use crate::config::stop::Stop;
@@ -22,25 +23,15 @@ use bytes::Bytes;
 use holm_raft_core::limit::{self, Limit};
 use holm_raft_core::probe::{self, Probe};
 use holm_raft_core::{
-    Backoff, Body, Chunk, EntryId, Index, Input, MemberId, Message, NodeId, Outbound, SnapshotId,
+    Body, Chunk, EntryId, Index, Input, MemberId, Message, NodeId, Outbound, SnapshotId,
     SnapshotMeta, Term, bug,
 };
 use holm_wal::{Job, Snapshot, Snapshots};
 use std::collections::BTreeMap;
 use std::io::{self, ErrorKind};
 use std::sync::Arc;
-use std::time::Duration;
 use tokio::sync::oneshot;
 
-/// The shortest pause before a snapshot that did not fit on the disk is retried.
-const RETRY_PAUSE: Duration = Duration::from_secs(1);
-/// The same for a snapshot that did not fit into the address space.
-const RETRY_UNMAPPED_PAUSE: Duration = Duration::from_secs(10);
-/// The pause after an encoded snapshot has failed the check that it can be decoded. By then, the
-/// state may no longer contain the offending value.
-const RETRY_UNREADABLE_PAUSE: Duration = Duration::from_mins(1);
-/// The time after which snapshots that keep failing are a problem.
-const PROBLEM_DELAY: Duration = Duration::from_mins(1);
 /// The maximum size in bytes of an encoded snapshot that is buffered in memory. For a larger
 /// snapshot, the first encoding pass only measures the length, and a second pass writes directly to
 /// the file.
@@ -63,14 +54,9 @@ pub(crate) struct SnapshotManager {
     /// Whether a job is verifying a snapshot that was sent. At most one such job runs at a time.
     is_verifying: bool,
     save_state: SaveState,
-    /// The earliest tick for the next snapshot, after a failed attempt.
-    retry_at: u64,
-    /// Each attempt may encode the whole state.
-    backoff: Backoff,
+    pub(super) failures: SaveFailures,
     /// The state version of this process's last snapshot, if that omitted the fields of later ones.
     partial_version: Option<u32>,
-    /// Why snapshots keep failing, and the remedy.
-    pub(crate) problem: Option<String>,
     /// Chunks from the leader that wait to be written. The Raft core bounds their number.
     incoming: Vec<Chunk>,
     store: StoreJob,
@@ -176,10 +162,8 @@ impl SnapshotManager {
             corrupt_index,
             is_verifying: false,
             save_state: SaveState::Idle,
-            retry_at: 0,
-            backoff: Backoff::NEW,
+            failures: SaveFailures::default(),
             partial_version: None,
-            problem: None,
             incoming: Vec::new(),
             store: StoreJob::Idle,
             unstored_index: None,
@@ -381,7 +365,7 @@ impl SnapshotManager {
     /// image (a snapshot with a whole database) must be replaced.
     fn is_due(&self, cx: &Context, last: Index, bytes: u64) -> bool {
         let new_entries = last.0.saturating_sub(self.index());
-        bug!(SnapshotsTooFrequent => if new_entries > 1 && cx.ticks() >= self.retry_at {
+        bug!(SnapshotsTooFrequent => if new_entries > 1 && cx.ticks() >= self.failures.retry_at {
             return true;
         });
         let bytes_max = cx.config.snapshot_log_bytes.min(cx.log_share_bytes);
@@ -405,7 +389,7 @@ impl SnapshotManager {
             has_grown_enough || replaces_corrupt || replaces_transfer || self.retains_image;
 
         // Only a successful snapshot ends a problem, even if the failed one was merely requested.
-        let has_problem = self.problem.is_some();
+        let has_problem = self.failures.problem.is_some();
 
         // A field that was set before its version exists only in memory until the next snapshot.
         let is_outdated = self.partial_version.is_some_and(|version| version < cx.system.version());
@@ -413,7 +397,7 @@ impl SnapshotManager {
         let needs_later_snapshot = needs_later_snapshot || has_problem || is_outdated;
         let is_needed = (new_entries > 0 && needs_later_snapshot) || self.newest_has_image();
 
-        let is_backing_off = !cx.schedule.has_reached(self.retry_at);
+        let is_backing_off = !cx.schedule.has_reached(self.failures.retry_at);
 
         // A removed member must keep the proof that it was one, or a restart would wait to be
         // added.
@@ -430,7 +414,8 @@ impl SnapshotManager {
         applier: &ApplierHandle,
     ) -> Result<(), Stop> {
         let committed = applier.committed().max(Index(self.index()));
-        let can_save = self.save_state == SaveState::Idle && cx.schedule.has_reached(self.retry_at);
+        let can_save =
+            self.save_state == SaveState::Idle && cx.schedule.has_reached(self.failures.retry_at);
         let fetched = self.fetched.as_ref().filter(|(last, _)| can_save && last.index <= committed);
         let Some((last, parts)) = fetched.cloned() else { return Ok(()) };
 
@@ -544,12 +529,19 @@ impl SnapshotManager {
         if let Err(error) = result {
             // `bytes` is the log growth that made this snapshot due, which now counts again.
             applier.on_snapshot_failed(bytes);
-            return self.schedule_retry(cx, &error);
+
+            let purpose =
+                if self.fetched.is_some() { Purpose::Repair } else { Purpose::Compaction };
+            let failure = self.failures.record(cx, &error, purpose)?;
+            for (_, reply) in self.requests.drain(..) {
+                let _ = reply.send(Err(failure.clone()));
+            }
+            return Ok(());
         }
 
         let saved = self.files.take_saved().expect("the job has saved a snapshot");
         self.corrupt_index = self.files.newest_corrupt();
-        self.forget_failures();
+        self.failures.forget();
 
         if applier.is_database_lost() {
             // This snapshot was fetched to replace the database. Compact the log up to it, because
@@ -600,65 +592,6 @@ impl SnapshotManager {
         }
 
         applier.release_receipts(start.id.index);
-    }
-
-    /// Handles a failed save, which leaves the older snapshots and the log unchanged. A lack of
-    /// disk space or memory, or an undecodable state, schedules a retry. Any other error stops the
-    /// member.
-    fn schedule_retry(&mut self, cx: &Context, error: &io::Error) -> Result<(), Stop> {
-        let (pause_min, failure) = match error.kind() {
-            ErrorKind::InvalidData => (RETRY_UNREADABLE_PAUSE, Error::Encode(error.to_string())),
-            ErrorKind::StorageFull | ErrorKind::QuotaExceeded => (RETRY_PAUSE, Error::DiskFull),
-            // The file can't be mapped. Stopping would prevent the deletions that free memory.
-            ErrorKind::OutOfMemory => {
-                (RETRY_UNMAPPED_PAUSE, Error::Busy { limit: Limit::AddressSpace.name() })
-            }
-            _ => return Err(save_failure(error)),
-        };
-
-        for (_, reply) in self.requests.drain(..) {
-            let _ = reply.send(Err(failure.clone()));
-        }
-        self.report_failure(cx, error);
-
-        // A lost database stays unusable until its fetched replacement is saved, so retry soon.
-        let pause_min = if self.fetched.is_some() { RETRY_PAUSE } else { pause_min };
-        self.retry_at = cx.schedule.tick_after(self.backoff.next_pause(pause_min));
-        Ok(())
-    }
-
-    /// Logs the first of consecutive failures, and makes them a problem once they persist.
-    fn report_failure(&mut self, cx: &Context, error: &io::Error) {
-        let reason = match error.kind() {
-            ErrorKind::InvalidData => error.to_string(),
-            ErrorKind::OutOfMemory => format!("no memory for a snapshot: {error}; delete data"),
-            _ => format!(
-                "no space for a snapshot: {error}; free disk space, so that the log can be \
-                 compacted"
-            ),
-        };
-
-        // Space may return by itself, but a state that can't be encoded needs another build.
-        let is_unencodable = error.kind() == ErrorKind::InvalidData;
-        let is_first = self.backoff == Backoff::NEW;
-        let node = cx.config.node;
-        if is_first && is_unencodable {
-            tracing::error!(
-                node,
-                "the log cannot be compacted until a snapshot succeeds: {reason}"
-            );
-        } else if is_first {
-            tracing::warn!(node, "{reason}");
-        }
-
-        if is_unencodable || self.backoff.waited() >= PROBLEM_DELAY {
-            self.problem = Some(reason);
-        }
-    }
-
-    fn forget_failures(&mut self) {
-        self.backoff = Backoff::NEW;
-        self.problem = None;
     }
 
     /// Queues chunks of the leader's snapshot. If no store job is running, writes all queued chunks
@@ -749,7 +682,7 @@ impl SnapshotManager {
 
         self.newest = Some(snapshot.clone());
         self.corrupt_index = self.files.newest_corrupt();
-        self.forget_failures();
+        self.failures.forget();
         snapshot
     }
 
@@ -897,10 +830,6 @@ pub(crate) fn measure_disk(cx: &Context, reply: oneshot::Sender<u64>) {
         Ok(())
     };
     cx.env.disk.run(Box::new(job), Box::new(drop));
-}
-
-fn save_failure(error: &io::Error) -> Stop {
-    Stop::Disk(format!("saving a snapshot failed ({error}); check the disk, then restart"))
 }
 
 /// Builds the stop reason for a leader's snapshot that could not be stored, or that reads back
