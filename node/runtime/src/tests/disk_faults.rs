@@ -85,7 +85,7 @@ async fn full_follower_reports_and_recovers() {
 
 #[tokio::test(start_paused = true)]
 async fn lost_file_stops_member_and_state_is_rescued() {
-    for lost in [".wal", "snapshot-"] {
+    for lost in ["segment-", "snapshot-"] {
         let cluster = with_small_segments(1).started().await;
         propose(&cluster[1], 0..2).await;
         cluster[1].snapshot().await.unwrap();
