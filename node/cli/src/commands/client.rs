@@ -8,6 +8,7 @@ use crate::client::{
 };
 use axum::http::{Method, StatusCode};
 use clap::Args;
+use holm_raft_core::Backoff;
 use holm_runtime::health::certificate::CertificateStatus;
 use holm_server::client::environment::{DEFAULT_ENDPOINT, read_token};
 use holm_server::http::IDEMPOTENCY_KEY_BYTES_MAX;
@@ -34,6 +35,8 @@ Examples:
 pub(super) const WHOLE_STATE_TIMEOUT: &str = "1h";
 /// The part of that default within which failures are retried. Only work deserves the rest.
 const WHOLE_STATE_RETRY_WINDOW: Duration = Duration::from_secs(10);
+/// The shortest pause before a command that waits without a limit repeats a failed request.
+const RETRY_PAUSE: Duration = Duration::from_millis(200);
 
 /// Runs a `holm counter` command.
 pub(super) async fn counter(
@@ -435,6 +438,17 @@ impl ClientArgs {
             within(self.timeout_for(request))
         };
         Ok(retry.starting_at(self.preferred_endpoint.load(Relaxed)))
+    }
+
+    /// Returns the pause before a request is repeated that has failed after `duration`. An outage
+    /// uses up the timeout, and its end must be noticed soon. A quick failure is a refusal, as of a
+    /// revoked token or an expired certificate, which lasts until an operator acts.
+    pub(super) fn pause_after_failure(
+        &self,
+        duration: Duration,
+        backoff: &mut Backoff,
+    ) -> Duration {
+        if duration < self.timeout / 2 { backoff.next_pause(RETRY_PAUSE) } else { RETRY_PAUSE }
     }
 
     pub(super) fn has_default_timeout(&self) -> bool {

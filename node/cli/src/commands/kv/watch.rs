@@ -7,12 +7,10 @@ use crate::commands::client::{NOT_HOLM_ERROR, check_status};
 use crate::commands::{ClientArgs, Failure, Output, StdoutWriter, print, print_error};
 use holm_raft_core::Backoff;
 use std::time::Duration;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 /// The interval between checks that standard output is still open.
 const STDOUT_POLL_INTERVAL: Duration = Duration::from_millis(500);
-/// The shortest pause after all endpoints have failed.
-const OUTAGE_PAUSE: Duration = Duration::from_millis(500);
 
 /// Runs `holm kv watch`: prints key changes from any available member, until standard output is
 /// closed.
@@ -71,9 +69,10 @@ async fn poll_through_outage(
 
     let mut backoff = Backoff::NEW;
     loop {
-        sleep(backoff.next_pause(OUTAGE_PAUSE)).await;
+        let sent_at = Instant::now();
         if let Ok(response) = client_args.long_poll(request).await {
             return Ok(response);
         }
+        sleep(client_args.pause_after_failure(sent_at.elapsed(), &mut backoff)).await;
     }
 }

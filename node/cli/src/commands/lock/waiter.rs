@@ -13,6 +13,7 @@ use crate::commands::locks::{HeldLock, Page, page_request};
 use crate::commands::{Failure, print_error};
 use crate::interrupt;
 use axum::http::{Method, StatusCode};
+use holm_raft_core::Backoff;
 use serde_json::Value;
 use std::time::Duration;
 use tokio::time::sleep;
@@ -103,7 +104,9 @@ impl<'a> Waiter<'a> {
     async fn run(&mut self) -> Result<Lock<'a>, Failure> {
         let name = &self.args.name;
         let mut previous = None;
+        let mut backoff = Backoff::NEW;
         while interrupt::received().is_none() {
+            let started_at = now();
             let attempt = self.attempt().await.map_err(not_started)?;
             let is_first = previous.is_none();
             let is_available = !matches!(attempt, Attempt::Unavailable(_));
@@ -119,6 +122,7 @@ impl<'a> Waiter<'a> {
                     return Err(Failure { code: EXIT_BUSY, message });
                 }
                 Attempt::Refused(mut held) | Attempt::Deferred(mut held) => {
+                    backoff = Backoff::NEW;
                     self.queue.keep_place().await;
                     if is_news {
                         let holder = held.describe(&self.args.client_args, name).await;
@@ -133,11 +137,17 @@ impl<'a> Waiter<'a> {
                     if is_news {
                         print_error(&format!("waiting for the cluster: {}", failure.message));
                     }
-                    sleep(POLL_INTERVAL).await;
+                    self.pause_after_failure(started_at, &mut backoff).await;
                 }
             }
         }
         Err(interrupted())
+    }
+
+    /// Waits before the attempt that follows a failed one, but not beyond `--wait`.
+    async fn pause_after_failure(&self, started_at: Duration, backoff: &mut Backoff) {
+        let pause = self.args.client_args.pause_after_failure(now() - started_at, backoff);
+        sleep(self.deadline.map_or(pause, |at| pause.min(at.saturating_sub(now())))).await;
     }
 
     /// Requests the claim. Fails on a refusal that no waiting can change.
