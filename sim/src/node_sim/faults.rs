@@ -181,6 +181,7 @@ impl Nemesis {
             Action::Wipe { .. }
             | Action::IgnoreSyncs { .. }
             | Action::CorruptLog { .. }
+            | Action::LoseFile { .. }
             | Action::FlipBit { .. }
             | Action::MisdirectWrite { .. } => self.inject_data_loss(planned).await,
             _ if let Some((fault, member)) = StateFault::of(action) => {

@@ -111,6 +111,9 @@ actions! {
     /// Kills the process and corrupts the newest segment: flips a bit, zeroes its tail, truncates
     /// it or deletes it. Sometimes a snapshot is corrupted instead.
     Disk "corrupt-log" CorruptLog { member } [Scripted]
+    /// Deletes the newest segment of a running member, and replaces the disk once the member has
+    /// stopped.
+    Disk "lose-file" LoseFile { member } [Scripted]
     /// Flips a bit in a snapshot or in a log segment other than the newest, and later restarts the
     /// process so that it detects the corruption.
     Disk "flip-bit" FlipBit { member, lasting } [NeverPersists]

@@ -1,7 +1,7 @@
-//! Faults that lose acknowledged writes: a disk is wiped, flips a bit, misdirects a write, or
-//! acknowledges syncs without performing them. Such a fault targets only a member without which the
-//! others keep a quorum, and that member counts as lost until its disk is repaired or replaced. In
-//! an exact plan and in `Mode::BeyondDisks`, any member may be targeted.
+//! Faults that lose acknowledged writes: a disk is wiped, loses a file, flips a bit, misdirects a
+//! write, or acknowledges syncs without performing them. Such a fault targets only a member without
+//! which the others keep a quorum, and that member counts as lost until its disk is repaired or
+//! replaced. In an exact plan and in `Mode::BeyondDisks`, any member may be targeted.
 
 use super::{Nemesis, Planned};
 use crate::common::corruption::{corrupt_newest_segment, older_files};
@@ -46,7 +46,10 @@ impl Nemesis {
         // Beside an active witness, the disk may hold the only copy of committed commands.
         let may_lose_disk = matches!(
             planned.step.action,
-            Action::Wipe { .. } | Action::IgnoreSyncs { .. } | Action::MisdirectWrite { .. }
+            Action::Wipe { .. }
+                | Action::LoseFile { .. }
+                | Action::IgnoreSyncs { .. }
+                | Action::MisdirectWrite { .. }
         );
         if !member.is_formed()
             || !is_idle
@@ -85,6 +88,7 @@ impl Nemesis {
                     self.replace_disk(member, planned).await;
                 }
             }
+            Action::LoseFile { .. } => self.lose_file(planned, member).await,
             Action::CorruptLog { .. } => self.corrupt_log(planned, member).await,
             _ => self.corrupt_and_restart(planned, member).await,
         }
@@ -139,6 +143,18 @@ impl Nemesis {
         self.record_before_stop(member);
         member.kill();
         self.restart_corrupted(member, planned).await;
+    }
+
+    /// Deletes the newest segment of a running member, as a cleanup job might, and lets the member
+    /// stop before its disk is replaced.
+    async fn lose_file(&self, planned: &Planned, member: &Member) {
+        planned.record_begin();
+        let newest = member.file_names().into_iter().rfind(|name| name.starts_with("segment-"));
+        member.disk().lose(&newest.expect("a formed member has a log"));
+
+        wait_until(DISK_TIMEOUT, POLL_INTERVAL, || !member.is_up()).await;
+        self.record_before_stop(member);
+        self.replace_disk(member, planned).await;
     }
 
     /// Kills a member, corrupts its newest segment or a snapshot, and restarts it. Reports a
