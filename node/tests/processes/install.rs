@@ -105,6 +105,7 @@ fn other_layouts_are_refused_without_a_change() {
         ("mkdir node1/private".into(), "private is not a regular file"),
         (set("data_dir", "log"), "data_dir can't be installed"),
         (set("data_dir", "$PWD/node1/data"), "data_dir can't be installed"),
+        (set("data_dir", "$PWD/root/var/lib/holm/node1"), "is not the data_dir"),
         (set("key", "$PWD/node1/member.key"), "member.key can't be installed"),
         (set("key", "$PWD/root/home/key"), "the unit hides"),
         (format!("mkdir {STATE}; touch {STATE}/other"), "have files"),

@@ -8,7 +8,7 @@ use super::user::{Access, User};
 use crate::commands::data_dir::{belongs_in, has_files};
 use holm_runtime::config::setup::{create_private_directory, parent_directory, toml_string};
 use std::fs::{File, Permissions, TryLockError};
-use std::os::unix::fs::{MetadataExt, PermissionsExt};
+use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use tempfile::TempDir;
 
@@ -44,6 +44,17 @@ impl<'a> Data<'a> {
                 "data_dir can't be installed; keep the data in {} and set data_dir to \"{DATA}\", \
                  or use an absolute path outside the member's directory",
                 layout.source.join(DATA).display()
+            ));
+        }
+
+        // A flag or a variable may have made the member use `data`, which the setting doesn't name.
+        let standard = layout.source.join(DATA);
+        let is_named = origin.as_ref().is_some_and(|origin| disk::is_same(origin, &standard));
+        if !layout.is_in_place() && !is_named && has_files(&standard) {
+            return Err(format!(
+                "{} has files, but is not the data_dir; set data_dir to \"{DATA}\", or move the \
+                 outdated directory aside",
+                standard.display()
             ));
         }
 
@@ -142,8 +153,7 @@ impl<'a> Data<'a> {
             return Ok(());
         }
 
-        let device = |path: &Path| path.metadata().map(|it| it.dev()).map_err(at(path));
-        if !has_files(state) && device(state)? != device(parent_directory(state))? {
+        if !has_files(state) && disk::is_mount_point(state)? {
             let hint = format!("copy the files of {} into it, and try again", origin.display());
             return Err(format!("{} is a mount point; {hint}", state.display()));
         }

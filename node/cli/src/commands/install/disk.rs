@@ -26,10 +26,27 @@ pub(super) fn namesake(path: &Path, directory: &Path) -> PathBuf {
 
 pub(super) fn refuse_link(path: &Path) -> Result<(), String> {
     if path.is_symlink() {
-        let hint = "put its target in its place, or name the target by its absolute path";
+        let hint = "for data, set data_dir to the target's absolute path and remove the link; \
+                    otherwise put the target in its place";
         return Err(format!("{} is a symbolic link; {hint}", path.display()));
     }
     Ok(())
+}
+
+/// Returns whether `path` is a mount point, which no rename can replace.
+pub(super) fn is_mount_point(path: &Path) -> Result<bool, String> {
+    // A bind mount may have the device of its parent.
+    #[cfg(target_os = "linux")]
+    {
+        use rustix::fs::{AtFlags, CWD, StatxAttributes, StatxFlags, statx};
+        let status = statx(CWD, path, AtFlags::empty(), StatxFlags::empty());
+        if status.is_ok_and(|it| it.stx_attributes.contains(StatxAttributes::MOUNT_ROOT)) {
+            return Ok(true);
+        }
+    }
+
+    let device = |path: &Path| path.metadata().map(|it| it.dev()).map_err(at(path));
+    Ok(device(path)? != device(parent_directory(path))?)
 }
 
 pub(super) fn require_file(path: &Path) -> Result<(), String> {

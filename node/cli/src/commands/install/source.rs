@@ -39,7 +39,8 @@ impl<'a> Source<'a> {
         let is_current = layout.pending_config().exists() || layout.config().exists();
         if retired.exists() && !is_current {
             let problem = "was installed before, and is outdated";
-            let hint = "install a new copy of the member's files, without data";
+            let hint = "install a new copy of the member's files, without data; only if the \
+                        installed member never ran, rename holm.toml.retired back instead";
             return Err(format!("{} {problem}; {hint}", layout.source.display()).into());
         }
         if retired.exists() && !config.exists() {
