@@ -1,5 +1,6 @@
 //! Members that use the options of `--bootstrap-if-empty` at every start form only one cluster.
 
+use crate::members::Change;
 use crate::testing::{Cluster, Counter, readmit, wait_for_status};
 use crate::{Node, Role, Start, Stop};
 use std::time::Duration;
@@ -94,19 +95,26 @@ async fn wiped_sole_founder_remembers_cluster_until_explicit_bootstrap() {
 
 #[tokio::test(start_paused = true)]
 async fn wiped_sole_founder_hears_cluster_that_it_has_long_refused() {
-    let mut cluster = start().await;
-    cluster.stop([1]).await;
-    cluster.wipe(1);
+    for name in ["local", "misspelt"] {
+        let mut cluster = start().await;
+        cluster.stop([1]).await;
+        cluster.wipe(1);
 
-    // A member that only waits to be added records no call.
-    let mut config = cluster.config(1);
-    config.topology.members.retain(|member| member.id == 1);
-    let builder = Node::builder(config).environment(cluster.env(1));
-    let waiting = builder.open(Counter::default()).await.unwrap();
-    sleep(Duration::from_mins(3)).await;
-    waiting.shutdown().await;
+        // Members that have joined later have a newer configuration than the founding one.
+        cluster[2].change_members(Change::Demote { node: 1 }, None).await.unwrap();
 
-    expect_refusal(open_sole_founder(&cluster, Start::Join).await).await;
+        // A member that only waits to be added records no call.
+        let mut config = cluster.config(1);
+        config.cluster = name.into();
+        config.topology.members.retain(|member| member.id == 1);
+        let builder = Node::builder(config).environment(cluster.env(1));
+        let waiting = builder.open(Counter::default()).await.unwrap();
+        sleep(Duration::from_mins(3)).await;
+        waiting.shutdown().await;
+
+        cluster.wipe(1);
+        expect_refusal(open_sole_founder(&cluster, Start::Join).await).await;
+    }
 }
 
 #[tokio::test(start_paused = true)]

@@ -107,8 +107,8 @@ impl SplitDetector {
 
         for (address, response) in self.queries.collect(cx, QUERY_INTERVAL) {
             if let Some(JoinResponse::Description(cluster)) = decode(&response.answer) {
-                // A machine outside this cluster may restart with empty storage at any time. It
-                // must then hear a query while it listens, because refused dials are too rare.
+                // During a pause, another cluster would forget this one, and an empty member might
+                // restart to form one.
                 if cluster.as_ref().is_none_or(|cluster| cluster.id != Some(own_id(cx))) {
                     self.queries.end_pause(&address);
                 }
@@ -149,7 +149,6 @@ impl SplitDetector {
 
     /// Forgets the report of a node that now has a link, and so has left the other cluster.
     pub(crate) fn on_connect(&mut self, cx: &Context, node: NodeId) {
-        self.queries.reset();
         if self.reports.remove(&node).is_some() {
             self.publish(cx);
         }
@@ -201,6 +200,13 @@ impl SplitDetector {
         }
         if peers.is_empty() {
             return;
+        }
+
+        // The founders may restart with empty storage at any time. If their files lack this member,
+        // they must hear a query while they listen, because refused dials are too rare. A
+        // configuration at index 1 is the founding one, all of whose members they wait for.
+        if cx.newest_configuration().0 > Index(1) {
+            self.queries.reset();
         }
 
         let connected = cx.connected_nodes();
