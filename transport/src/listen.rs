@@ -7,7 +7,7 @@
 #[cfg(not(madsim))]
 use socket2::{Domain, Socket, Type};
 use std::io;
-use std::net::{Ipv4Addr, SocketAddr, ToSocketAddrs};
+use std::net::{Ipv4Addr, SocketAddr, ToSocketAddrs, UdpSocket};
 use tokio::net::TcpListener;
 
 /// The host that stands for all IPv4 and IPv6 interfaces.
@@ -67,14 +67,23 @@ pub fn has_host_name(address: &str) -> bool {
     is_name && !host.split('.').any(is_loopback_label)
 }
 
-/// Returns a warning if a listener on the host name in `address` would end up on loopback. Blocks
-/// while it resolves the name.
+/// Returns a warning if a listener on the host name in `address` would fail, or end up on loopback.
+/// Blocks while it resolves the name.
 #[must_use]
 pub fn check_name(address: &str) -> Option<String> {
     if !has_host_name(address) {
         return None;
     }
-    loopback_warning(address, address.to_socket_addrs().ok()?.next()?)
+
+    let is_local = |resolved: &SocketAddr| UdpSocket::bind((resolved.ip(), 0)).is_ok();
+    let Some(bound) = address.to_socket_addrs().ok()?.find(is_local) else {
+        return Some(format!(
+            "{address} is no address of this machine, so a start would fail; behind NAT, listen \
+             on \"{}\" instead",
+            address_for(address)
+        ));
+    };
+    loopback_warning(address, bound)
 }
 
 fn loopback_warning(address: &str, bound: SocketAddr) -> Option<String> {
@@ -153,6 +162,13 @@ mod tests {
             assert_eq!(address_for(kept), kept);
             assert_eq!(loopback_warning(kept, loopback), None);
         }
+    }
+
+    /// The host counts as a name, and stands for an address that is reserved for documentation.
+    #[test]
+    #[cfg(unix)]
+    fn check_warns_of_name_of_another_machine() {
+        assert!(check_name("0xcb.0.113.213:1").unwrap().contains("no address of this machine"));
     }
 
     /// These spellings of IPv4 addresses count as names, and resolve without a name server.

@@ -9,7 +9,7 @@ use crate::config::{Config, Listen, Storage};
 use crate::storage::open::OpenError;
 use holm_raft_core as raft;
 use holm_raft_core::limit::{self, Limit};
-use holm_raft_core::{Configuration, MemberId, NodeId};
+use holm_raft_core::{Backoff, Configuration, MemberId, NodeId};
 use holm_transport as transport;
 use holm_transport::listen;
 use holm_transport::{
@@ -191,7 +191,7 @@ pub(crate) fn topology_members(configuration: &Configuration) -> Result<Vec<Memb
     replicated.map_err(|error| OpenError::Storage(error.to_string()))
 }
 
-/// The pause between two attempts to resolve the listen address.
+/// The shortest pause between two attempts to bind the listen address.
 const RESOLVE_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Binds the listener for connections from peers. Returns `None` if this member only dials.
@@ -228,6 +228,8 @@ async fn bind_listener(
         address: address.clone(),
         network: Arc::clone(&env.network),
         bound: None,
+        backoff: Backoff::NEW,
+        failure: ErrorKind::NotFound,
     };
 
     match listener.bind().await {
@@ -250,6 +252,9 @@ struct DeferredListener {
     may_widen: bool,
     network: Arc<dyn Network>,
     bound: Option<Listener>,
+    backoff: Backoff,
+    /// The kind of the last error that was logged.
+    failure: ErrorKind,
 }
 
 impl DeferredListener {
@@ -269,22 +274,33 @@ impl DeferredListener {
         })
     }
 
-    /// Returns the bound listener, retrying the bind until the host name resolves.
-    async fn wait_until_bound(&mut self) -> Result<&mut Listener, Error> {
+    /// Returns the bound listener, retrying the bind until it succeeds.
+    async fn wait_until_bound(&mut self) -> &mut Listener {
         while self.bound.is_none() {
             match self.bind().await {
                 Ok(listener) => self.bound = Some(listener),
-                Err(error) if error.kind() == ErrorKind::NotFound => sleep(RESOLVE_INTERVAL).await,
-                // The caller logs the error and retries.
-                Err(error) => return Err(error),
+                Err(error) => {
+                    self.log_failure(&error);
+                    sleep(self.backoff.next_pause(RESOLVE_INTERVAL)).await;
+                }
             }
         }
-        Ok(self.bound.as_mut().expect("just bound"))
+        self.bound.as_mut().expect("just bound")
+    }
+
+    fn log_failure(&mut self, error: &Error) {
+        if std::mem::replace(&mut self.failure, error.kind()) != error.kind() {
+            tracing::warn!(
+                node = self.node,
+                "can't listen on {}: {error}; retrying, check `listen`, whose host may be `*`",
+                self.address
+            );
+        }
     }
 }
 
 impl Accept for DeferredListener {
     fn accept(&mut self) -> BoxFuture<'_, Stream> {
-        Box::pin(async { self.wait_until_bound().await?.accept().await })
+        Box::pin(async { self.wait_until_bound().await.accept().await })
     }
 }
