@@ -83,7 +83,7 @@ const CASES: &[Case] = &[
     ]),
     Case::Virtual(cause!(other_secret), &[(Unreachable, FIX_REFUSAL, &[CopySecrets])]),
     Case::Virtual(cause!(unshared_new_secret), &[(SecretMismatch, SAME_SECRETS, &[CopySecrets])]),
-    Case::Virtual(cause!(other_secret_at_endpoint), &[(NoRoute, "add that secret", &[CopySecrets])]),
+    Case::Virtual(cause!(other_secret_at_endpoint), &[(NoRoute, SAME_SECRETS, &[CopySecrets])]),
     Case::Virtual(cause!(isolated), &[(NoRoute, "check the network and the firewall", &[Heal])]),
     Case::Virtual(cause!(isolated), &[(NotFollowing, "its route to the leader", &[Heal])]),
     Case::Virtual(cause!(link_cut), &[(LinkDown, "check the addresses and the firewall", &[Heal])]),

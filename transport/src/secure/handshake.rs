@@ -492,8 +492,8 @@ mod tests {
         assert_eq!(
             message_of("unknown secret"),
             format!(
-                "member 1 uses secret {theirs}, but this member has {ours}; add that secret to \
-                 this member's ring, or one of these to the peer's ring"
+                "member 1 uses secret {theirs}, but member 2 has {ours}; give all members the same \
+                 secrets file, and send them SIGHUP"
             )
         );
         assert_eq!(

@@ -190,8 +190,8 @@ impl HandshakeHeader {
         let Some(secret) = credentials.ring.find(self.secret) else {
             let ids: Vec<String> = credentials.ring.ids().map(|id| id.to_string()).collect();
             let detail = format!(
-                "member {} uses secret {}, but this member has {}; add that secret to this \
-                 member's ring, or one of these to the peer's ring",
+                "member {} uses secret {}, but member {local} has {}; give all members the same \
+                 secrets file, and send them SIGHUP",
                 self.from,
                 self.secret,
                 ids.join(", ")

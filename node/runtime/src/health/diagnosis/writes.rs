@@ -58,7 +58,7 @@ impl Cluster<'_> {
             DiskState::Full => (
                 ProblemCode::DiskFull,
                 Severity::Persistent,
-                "free disk space; the member resumes by itself",
+                "free disk space; the member resumes by itself, and its log names what did not fit",
             ),
         };
         bug!(DiskProblemBlamedOnLeader =>
