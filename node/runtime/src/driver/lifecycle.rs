@@ -38,6 +38,7 @@ pub(crate) struct StoredProgress {
     pub(crate) is_formed: bool,
     pub(crate) has_joined: bool,
     pub(crate) known_cluster: Option<NodeId>,
+    pub(crate) rescued: Option<String>,
     pub(crate) restoration: Restoration,
     pub(crate) initial_version: Option<InitialVersion>,
 }
@@ -62,6 +63,7 @@ impl Startup {
             is_formed,
             has_joined,
             known_cluster,
+            rescued,
             restoration,
             mut initial_version,
         } = stored;
@@ -71,7 +73,10 @@ impl Startup {
             join_if_formed: options.join_if_formed || has_joined,
             backup: restoration.backup(),
         };
-        let intent = if is_formed {
+
+        // An empty cluster would hide the loss of the data, of which this may be the last copy.
+        let rescued = rescued.filter(|_| !is_formed && instructions.backup.is_none());
+        let intent = if is_formed || rescued.is_some() {
             Intent::Join
         } else {
             Intent::new(instructions, &setup(cx), known_cluster)
@@ -95,6 +100,12 @@ impl Startup {
         let node = cx.config.node;
         let incarnation = IncarnationNumber(cx.me.incarnation.0);
         match startup.lifecycle.phase() {
+            Phase::Joining if let Some(name) = rescued => tracing::warn!(
+                node,
+                "this member has lost its files, and forms no empty cluster; replace it through a \
+                 member that has data, restore the backup {name} from its data directory, or \
+                 delete that file"
+            ),
             Phase::Joining | Phase::Listening | Phase::Forming if startup.is_member => {
                 tracing::info!(node, %incarnation, "waiting for this member's cluster")
             }

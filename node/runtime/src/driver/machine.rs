@@ -17,7 +17,7 @@ use crate::driver::context::Context;
 use crate::driver::log::writer::LogWriter;
 use applier_handle::ApplierHandle;
 use clock_entries::ClockEntries;
-use disk_monitor::{DiskMonitor, LostFile};
+use disk_monitor::DiskMonitor;
 use holm_wal::Snapshot;
 use identity::IdentityCheck;
 use isolation::IsolationSaver;
@@ -31,7 +31,6 @@ pub(crate) struct Machine {
     pub(crate) clock_entries: ClockEntries,
     monitor: StateMonitor,
     disk: DiskMonitor,
-    has_lost_file: bool,
     pub(crate) isolation: IsolationSaver,
 }
 
@@ -53,7 +52,6 @@ impl Machine {
             clock_entries: ClockEntries::default(),
             monitor,
             disk: DiskMonitor::new(cx),
-            has_lost_file: false,
             isolation: IsolationSaver::default(),
         }
     }
@@ -61,7 +59,7 @@ impl Machine {
     /// Checks the state machine's identity and health, and its disk.
     pub(crate) fn advance(&mut self, cx: &mut Context, log: &LogWriter) -> Result<(), Stop> {
         self.identity.advance(cx, &self.applier)?;
-        self.check_disk(cx, log)?;
+        self.disk.advance(cx, self.snapshots.usual_bytes(), || self.snapshots.needed_files(log))?;
         self.isolation.advance(cx);
 
         // The exporter saves copies of the database for other members.
@@ -76,20 +74,6 @@ impl Machine {
         }
 
         Ok(())
-    }
-
-    /// Measures the disk's space. Fails if a file is lost that a restart would need, because the
-    /// member would otherwise acknowledge writes that it can't keep.
-    fn check_disk(&mut self, cx: &mut Context, log: &LogWriter) -> Result<(), Stop> {
-        let needed_files = || log.wal().file_names().chain(self.snapshots.file_name()).collect();
-        let result = self.disk.advance(cx, self.snapshots.usual_bytes(), needed_files);
-
-        let Err(LostFile(name)) = result else { return Ok(()) };
-        self.has_lost_file = true;
-        Err(Stop::Disk(format!(
-            "another program has deleted, replaced or truncated {name}; keep it away from the data \
-             directory, and replace this member or restore a backup"
-        )))
     }
 
     /// If a lost database must be fetched, returns the index that the copy must reach.

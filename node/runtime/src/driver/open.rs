@@ -181,8 +181,15 @@ pub(super) async fn open(
 
     let is_formed = is_formed(&storage)?;
     let MemberFiles { has_joined, known_cluster, .. } = files;
-    let stored =
-        StoredProgress { is_formed, has_joined, known_cluster, restoration, initial_version };
+    let rescued = files.rescued.clone();
+    let stored = StoredProgress {
+        is_formed,
+        has_joined,
+        known_cluster,
+        rescued,
+        restoration,
+        initial_version,
+    };
     let rollbacks = RollbackDetector::new(&files);
     let access = access.with_stored(storage.last_membership_index(), files.endorsements);
     let committed = cx.raft.status_summary().committed;

@@ -19,6 +19,8 @@ use holm_raft_core::{MemberId, Metadata, NodeId, bug};
 use holm_wal::{Disk, Error};
 use std::io;
 
+/// The start of the name of a backup that a member saves when it has lost a file.
+pub(crate) const RESCUED_PREFIX: &str = "rescued-";
 const HISTORY: &str = "history";
 /// The body is an [`Isolation`] and the [`ExpiredTokens`] in postcard. 0.1.5 writes and reads only
 /// the former.
@@ -43,6 +45,8 @@ pub(crate) struct MemberFiles {
     pub(crate) known_cluster: Option<NodeId>,
     /// Whether a cluster has admitted this storage with a ticket.
     pub(crate) has_joined: bool,
+    /// The name of a backup that the member saved when it lost its files.
+    pub(crate) rescued: Option<String>,
     pub(crate) is_witness: bool,
     /// The names of the corrupt files.
     pub(crate) corrupt: Vec<&'static str>,
@@ -87,6 +91,7 @@ impl MemberFiles {
             alarm: Alarm::find(&names),
             known_cluster: known_cluster::find(&names),
             has_joined: exists(joined::MARKER),
+            rescued: names.iter().find(|name| name.starts_with(RESCUED_PREFIX)).cloned(),
             is_witness: exists(witness::MARKER),
             corrupt,
         })

@@ -108,6 +108,26 @@ async fn lost_file_stops_member_and_state_is_rescued() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn emptied_member_forms_no_cluster_beside_its_rescued_state() {
+    let mut cluster = with_small_segments(1).started().await;
+    propose(&cluster[1], 0..2).await;
+
+    // A sync fails before the periodic check finds the loss.
+    let disk = cluster.disk(1).clone();
+    let names = disk.attach().list().unwrap();
+    disk.lose(names.iter().find(|name| name.starts_with("segment-")).unwrap());
+    disk.fail_syncs(1);
+    cluster[1].propose(command(2)).await.unwrap_err();
+    assert!(cluster[1].stopped().await.to_string().contains("rescued-"));
+
+    cluster[1].shutdown().await;
+    for name in disk.attach().list().unwrap().iter().filter(|it| !it.starts_with("rescued-")) {
+        disk.attach().remove(name).unwrap();
+    }
+    assert_eq!(cluster.open(1).await.status_now().role, "waiting");
+}
+
+#[tokio::test(start_paused = true)]
 async fn full_follower_restarts_and_votes() {
     let mut cluster = with_small_segments(3).started().await;
     let [leader, full, other] = cluster.leader_and_followers().await;

@@ -2,6 +2,7 @@
 //! member's files.
 
 use crate::cluster::error::Size;
+use crate::config::stop::Stop;
 use crate::driver::context::Context;
 use crate::health::disk_space::DiskSpace;
 use holm_raft_core::bug;
@@ -15,12 +16,9 @@ const SAMPLE_INTERVAL_MS: u64 = 1_000;
 /// because another program may write all the time.
 const DRIFT_BYTES_MAX: u64 = 1 << 20;
 
-/// The name of a file that another program has deleted, replaced or truncated.
-pub(super) struct LostFile(pub(super) String);
-
 pub(crate) struct DiskMonitor {
     /// The next housekeeping collects the result, so that an idle member need not wake for it.
-    job: Option<oneshot::Receiver<Result<Option<DiskSpace>, LostFile>>>,
+    job: Option<oneshot::Receiver<Result<Option<DiskSpace>, Stop>>>,
     next_sample_ms: u64,
 }
 
@@ -39,7 +37,7 @@ impl DiskMonitor {
         cx: &mut Context,
         snapshot_bytes: u64,
         needed_files: impl FnOnce() -> Vec<String>,
-    ) -> Result<(), LostFile> {
+    ) -> Result<(), Stop> {
         if let Some(job) = &mut self.job {
             match job.try_recv() {
                 Err(TryRecvError::Empty) => return Ok(()),
@@ -59,9 +57,9 @@ impl DiskMonitor {
             let disk = Arc::clone(&cx.env.disk);
             let names = needed_files();
             let job = move || {
-                let sample = match names.into_iter().find(|name| is_lost(&*disk, name)) {
-                    Some(name) => Err(LostFile(name)),
-                    None => Ok(measure(&*disk)?),
+                let sample = match check_files(&*disk, &names) {
+                    Ok(()) => Ok(measure(&*disk)?),
+                    Err(stop) => Err(stop),
                 };
 
                 // The send fails if the driver has stopped.
@@ -74,9 +72,18 @@ impl DiskMonitor {
     }
 }
 
-/// Other errors, such as a lack of descriptors, prove no loss. This function blocks.
-fn is_lost(disk: &dyn Disk, name: &str) -> bool {
-    disk.check_file(name).is_err_and(|error| error.kind() == io::ErrorKind::NotFound)
+/// Fails if one of the files is lost, because the member would acknowledge writes that it can't
+/// keep. Other errors, such as a lack of descriptors, prove no loss. This function blocks.
+pub(super) fn check_files(disk: &dyn Disk, names: &[String]) -> Result<(), Stop> {
+    let is_lost = |name: &&String| {
+        disk.check_file(name).is_err_and(|error| error.kind() == io::ErrorKind::NotFound)
+    };
+
+    let Some(name) = names.iter().find(is_lost) else { return Ok(()) };
+    Err(Stop::Disk(format!(
+        "another program has deleted, replaced or truncated {name}; keep it away from the data \
+         directory, and replace this member or restore a backup"
+    )))
 }
 
 /// Returns `None` for a disk without a known size. This function blocks.

@@ -1,9 +1,11 @@
 //! Saves the state of a member that stops because it has lost a file.
 //!
 //! A cleanup job may have hit all members, whose memory then holds the last copies. The state goes
-//! into a backup, which no start reads, so the file can't hide the loss.
+//! into a backup, which no start loads, so the file can't hide the loss. While the file exists, the
+//! member forms no empty cluster, as it might at an automatic restart.
 
 use super::Machine;
+use super::disk_monitor::check_files;
 use super::snapshots::BUFFERED_BYTES_MAX;
 use crate::config::blocking::run_blocking;
 use crate::config::stop::Stop;
@@ -12,6 +14,7 @@ use crate::driver::log::writer::LogWriter;
 use crate::state::applier::StateCopy;
 use crate::state::views::JobControl;
 use crate::storage::backup::BackupWriter;
+use crate::storage::member_files::RESCUED_PREFIX;
 use crate::storage::staged_files::SequentialWriter;
 use std::io;
 use std::sync::Arc;
@@ -24,12 +27,19 @@ impl Machine {
         &self,
         cx: &Context,
         log: &LogWriter,
-        stop: Stop,
+        mut stop: Stop,
     ) -> impl Future<Output = Stop> + use<> {
         // Without a request, the channel closes.
         let (reply, copy) = oneshot::channel();
-        if self.has_lost_file && !cx.is_witness && !self.applier.is_database_lost() {
-            let _ = self.snapshots.copy_state(cx, log, &self.applier, reply);
+
+        // A write may fail on a deleted file before the periodic check has found the loss.
+        if matches!(stop, Stop::Disk(_))
+            && let Err(loss) = check_files(&*cx.env.disk, &self.snapshots.needed_files(log))
+        {
+            stop = loss;
+            if !cx.is_witness && !self.applier.is_database_lost() {
+                let _ = self.snapshots.copy_state(cx, log, &self.applier, reply);
+            }
         }
 
         let save = saver(cx);
@@ -56,7 +66,7 @@ fn saver(cx: &Context) -> impl FnOnce(StateCopy) -> io::Result<String> + use<> {
         let data = encode(BUFFERED_BYTES_MAX, &JobControl::default()).map_err(io::Error::other)?;
         let backup = BackupWriter::new(&cluster, machine.as_ref(), me, &meta, data.len());
 
-        let name = format!("rescued-{}.backup", meta.last.index);
+        let name = format!("{RESCUED_PREFIX}{}.backup", meta.last.index);
         let file = disk.create_to_fill(&name, backup.len())?;
         backup.write(&mut SequentialWriter::new(&*file), |writer| data.write(writer))?;
         file.sync()?;

@@ -206,9 +206,9 @@ impl SnapshotManager {
         self.newest.as_ref().map_or(0, |snapshot| snapshot.meta.last.index.0)
     }
 
-    /// The name of the newest durable snapshot's file.
-    pub(super) fn file_name(&self) -> Option<String> {
-        self.newest.as_ref().map(Snapshot::file_name)
+    /// The names of the files that a restart needs: the log's segments and the newest snapshot.
+    pub(super) fn needed_files(&self, log: &LogWriter) -> Vec<String> {
+        log.wal().file_names().chain(self.newest.as_ref().map(Snapshot::file_name)).collect()
     }
 
     /// Like [`index`](Self::index), but includes a received snapshot that is not installed, because

@@ -49,8 +49,9 @@ impl Cluster<'_> {
             format!(
                 "if the cluster exists, run `holm topology --update FILE`, and add or replace \
                  {waiting} through one of them; if no member has data, see \
-                 `holm restore --help`, or restart {waiting} with --bootstrap-if-empty to form an \
-                 empty cluster (in a program: `form_if_new`)"
+                 `holm restore --help` and look for a rescued-*.backup in their data directories, \
+                 or restart {waiting} with --bootstrap-if-empty to form an empty cluster \
+                 (in a program: `form_if_new`)"
             )
         };
 

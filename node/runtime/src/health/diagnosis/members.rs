@@ -156,7 +156,9 @@ impl Cluster<'_> {
             Role::Repairing => (
                 ProblemCode::Repairing,
                 "has lost entries to corruption, and waits for a repair".into(),
-                "start all members, since one of them has the lost entries".into(),
+                "start all members; if none has the lost entries, restore any rescued-*.backup in \
+                 their data directories, or see `holm recover --help`"
+                    .into(),
             ),
             Role::Starting => (
                 ProblemCode::Starting,

@@ -45,7 +45,7 @@ const STATE_READ_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Builds the 503 response of a member that is repairing its log.
 pub(crate) fn repairing_error(node: u64) -> Problem {
-    let hint = "try another member; start all members, since one of them has the lost entries";
+    let hint = "try another member; start all members, since one of them may have the lost entries";
     Problem::unavailable(format!("member {node} is repairing its corrupt log"), hint)
 }
 
