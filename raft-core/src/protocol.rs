@@ -10,7 +10,7 @@
 //! | [`replication`] | §5.3, §5.4.2 | `AppendEntries`, commitment |
 //! | [`progress`] | §5.3 | `nextIndex` and `matchIndex` |
 //! | [`slow_start`] | | the window after a loss |
-//! | [`backoff`] | | the pause between retries during a lasting fault |
+//! | [`backoff`] | | the pause between retries during a persistent fault |
 //! | [`log`], [`weights`] | §5.3 | the terms, indexes and sizes of entries |
 //! | [`membership`] | §6, thesis §4 | membership changes |
 //! | [`quorum`] | §6 | majorities, also of joint configurations |

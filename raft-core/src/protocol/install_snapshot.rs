@@ -172,7 +172,7 @@ impl SnapshotSender {
 
                 // A chunk may always be sent if no other chunk is in flight. Further chunks must
                 // fit into the byte limit, which is 0 after a retransmission, and while the
-                // follower has stored nothing, because it may have no room.
+                // follower has stored nothing, because its disk may be full.
                 let is_only_chunk = offset <= *stored;
                 let inflight_max = match self.window {
                     ChunkWindow::Open if *stored > 0 => self.slow_start.limit(limits.inflight_max),

@@ -55,7 +55,7 @@ fn finish(address: &str, result: &Addresses) {
     let waiters = lock(&WAITERS).remove(address).unwrap_or_default();
     for waiter in waiters {
         let copy = result.as_ref().map_err(|error| io::Error::new(error.kind(), error.to_string()));
-        // The send fails if the caller has given up.
+        // The send fails if the caller has stopped waiting.
         let _ = waiter.send(copy.cloned());
     }
 }

@@ -50,8 +50,8 @@ async fn dials_in_sixth_minute(one: &Endpoint) -> u64 {
 async fn refused_dialler_slows_down_to_once_a_minute() {
     let (_two, address) = listening(&[1]).await;
     let other_secret = dialling(&address, &[2]);
-    let stranger = encrypted_config(member(3), None, vec![dialled_peer(2, &address)]);
-    for config in [other_secret, stranger] {
+    let unknown_peer = encrypted_config(member(3), None, vec![dialled_peer(2, &address)]);
+    for config in [other_secret, unknown_peer] {
         assert_eq!(dials_in_sixth_minute(&Endpoint::start(config)).await, 1);
     }
 }

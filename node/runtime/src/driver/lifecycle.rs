@@ -49,7 +49,7 @@ pub(crate) struct Startup {
     restoration: Restoration,
     /// `None` once the state has its initial version.
     initial_version: Option<InitialVersion>,
-    /// Whether the storage belonged to a cluster at the start, so that nobody has to add it.
+    /// Whether the storage belonged to a cluster at the start, and so need not be added.
     is_member: bool,
     /// The member that the marker of an existing cluster names.
     known_cluster: Option<NodeId>,

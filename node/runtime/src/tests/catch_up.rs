@@ -85,7 +85,7 @@ async fn interrupted_snapshot_transfer_resumes() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn follower_without_room_is_full_and_only_probed() {
+async fn follower_without_space_is_full_and_only_probed() {
     let cluster = start_transfer().await;
     let used_bytes = cluster.disk(3).attach().used_bytes().unwrap();
     cluster.disk(3).set_capacity(used_bytes + STATE_BYTES / 2);

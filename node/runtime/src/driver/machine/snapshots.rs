@@ -647,7 +647,7 @@ impl SnapshotManager {
         Ok(())
     }
 
-    /// Reports why the leader's snapshot was discarded, if it was. A member without room for that
+    /// Reports why the leader's snapshot was discarded, if it was. A member without space for that
     /// snapshot can store no entry either, so its disk counts as full.
     fn report_abort(&mut self, cx: &Context, log: &mut LogWriter) {
         let transfer = self.files.transfer_progress().filter(|_| self.files.transfer_lacks_space());
