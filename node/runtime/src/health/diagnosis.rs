@@ -20,7 +20,7 @@ mod tests;
 mod writes;
 
 pub use capacity::describe_store;
-pub use certificates::check_certificate;
+pub use certificates::{check_certificate, describe_short_lived};
 pub use members::{DUPLICATE_DATA_HINT, describe_duplicate_data};
 pub use problem::{Diagnosis, Problem, ProblemCode, Severity, Verdict};
 pub use survey::{Survey, authority};

@@ -4,12 +4,14 @@ use super::details::{format_details, format_timeouts};
 use holm_runtime::cluster::members::MemberRole;
 use holm_runtime::handle::Versions;
 use holm_runtime::health::diagnosis::{
-    Cluster, Diagnosis, Problem, Severity, Survey, Verdict, describe_store, name_members,
+    Cluster, Diagnosis, Problem, Severity, Survey, Verdict, describe_short_lived, describe_store,
+    name_members,
 };
 use holm_runtime::health::status::Role;
 use holm_runtime::{Loss, Timeouts, WitnessState, WitnessStatus};
 use holm_server::terminal::{align_columns, escape};
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::SystemTime;
 
 /// The columns of the member table. LAG is the number of log entries by which a member is behind
 /// the leader.
@@ -53,6 +55,9 @@ pub(super) fn format_report(survey: &Survey, diagnosis: &Diagnosis, detail: Deta
         append_versions(&mut text, versions);
     }
 
+    for line in describe_short_lived(survey, SystemTime::now()) {
+        append_wrapped(&mut text, &line);
+    }
     append_problems(&mut text, &diagnosis.problems);
 
     if detail == Detail::Verbose {

@@ -32,6 +32,21 @@ pub(super) fn find_problems(survey: &Survey, now: SystemTime) -> Vec<Problem> {
     problems
 }
 
+/// Describes the members' certificates that expire within 30 days, but are too new to be a problem.
+pub fn describe_short_lived(survey: &Survey, now: SystemTime) -> Vec<String> {
+    let mut lines = Vec::new();
+    for (id, report) in survey.newest_reports() {
+        for certificate @ CertificateStatus { setting, not_after_s, .. } in &report.certificates {
+            let expires_soon = now + WARNING_PERIOD_MAX > to_time(*not_after_s);
+            if expires_soon && check_certificate(certificate, now).is_none() {
+                let date = format_date(*not_after_s);
+                lines.push(format!("member {id}: a certificate in {setting} expires on {date}"));
+            }
+        }
+    }
+    lines
+}
+
 /// Reports a certificate that is invalid at `now`, or expires soon: within 30 days, and within a
 /// quarter of its lifetime.
 pub fn check_certificate(certificate: &CertificateStatus, now: SystemTime) -> Option<Problem> {

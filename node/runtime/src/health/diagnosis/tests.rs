@@ -1,12 +1,14 @@
 //! Tests of verdicts and problems, on constructed surveys.
 
 use crate::cluster::members::{IncarnationNumber, MemberRole};
+use crate::health::certificate::{CertificateStatus, PLAUSIBLE_FROM};
+use crate::health::diagnosis::describe_short_lived;
 use crate::health::report::MemberReport;
 use crate::health::status::{DiskState, DiskStatus, Status};
 use crate::health::witness::WitnessState;
 use crate::testing::survey::{Case, NO_ROUTE, status};
 use serde_json::json;
-use std::time::UNIX_EPOCH;
+use std::time::{Duration, UNIX_EPOCH};
 
 impl Case {
     /// Returns a line for each problem and for its hint.
@@ -261,6 +263,25 @@ fn refusal_under_its_id_hides_no_stopped_member() {
         survey(cause).assert("degraded", &[problem]);
     }
     survey("rolled_back").assert("degraded", &["member 3 has lost", "member 3 is unreachable"]);
+}
+
+#[test]
+fn short_lived_certificate_is_shown_until_it_is_a_problem() {
+    let hour = Duration::from_hours(1);
+    let issued_at = UNIX_EPOCH + PLAUSIBLE_FROM;
+    let lines = |lifetime: Duration, age: Duration| {
+        let certificate = CertificateStatus {
+            not_before_s: PLAUSIBLE_FROM.as_secs(),
+            not_after_s: (PLAUSIBLE_FROM + lifetime).as_secs(),
+            ..CertificateStatus::default()
+        };
+        let survey = Case::healthy().report(1, |one| one.certificates = vec![certificate]);
+        describe_short_lived(&survey.0, issued_at + age).len()
+    };
+
+    assert_eq!(lines(24 * hour, hour), 1);
+    assert_eq!(lines(24 * hour, 23 * hour), 0);
+    assert_eq!(lines(1_000 * hour, hour), 0);
 }
 
 #[test]
