@@ -70,3 +70,15 @@ async fn waiter_with_long_ttl_leaves_stale_member_without_writing() {
     assert!(waiter.has_time());
     assert_eq!(current.heads().iter().filter(|head| head.starts_with("PUT")).count(), 1);
 }
+
+#[test]
+fn only_refusals_lengthen_the_pause() {
+    let args = parse("--timeout 10s", "127.0.0.1:1");
+    let fortieth_pause = |duration| {
+        let mut backoff = Backoff::NEW;
+        [(); 40].map(|()| args.client_args.pause_after_failure(duration, &mut backoff))[39]
+    };
+
+    assert_eq!(fortieth_pause(Duration::from_millis(5)), Duration::from_mins(1));
+    assert_eq!(fortieth_pause(Duration::from_secs(9)), Duration::from_millis(200));
+}
