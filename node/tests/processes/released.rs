@@ -1,13 +1,18 @@
-//! Compatibility with the releases. The stored cluster and backup of each open with all their data,
-//! and its command lines, JSON, HTTP interface and metrics still exist. Members of the previous
-//! release can be upgraded one by one under load.
+//! Compatibility with the releases. What each has stored opens with all its data. The command
+//! lines, JSON, HTTP interface and metrics of the previous release still exist, and its members can
+//! be upgraded one by one under load.
 //!
-//! The files of a release are in `golden/released/VERSION`. Setting `RELEASE=VERSION` records them
-//! with this build, which is allowed only for a new release. A variable such as
-//! `HOLM_RELEASED_0_1_6` names the binary of a release.
+//! The files of a release are in `golden/released/VERSION`. Setting `RELEASE=VERSION` records those
+//! that are missing, with the binary in a variable such as `HOLM_RELEASED_0_1_6`.
 
+mod couriers;
+mod embedded;
 mod extended;
+mod fixture;
 mod interface;
+mod keys;
+mod membership;
+mod record;
 mod stored;
 mod upgrade;
 mod used;
@@ -15,58 +20,66 @@ mod used;
 use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::sync::Once;
 
-/// A released version.
-struct Release(&'static str);
+/// A released version, as its major, minor and patch number.
+#[derive(Clone, Copy, PartialEq, PartialOrd)]
+struct Release(u32, u32, u32);
 
-/// The releases that have a record, oldest first.
-const RELEASES: [Release; 6] = [
-    Release("0.1.0"),
-    Release("0.1.1"),
-    Release("0.1.2"),
-    Release("0.1.3"),
-    Release("0.1.4"),
-    Release("0.1.5"),
-];
+const V0_1_0: Release = Release(0, 1, 0);
+const V0_1_1: Release = Release(0, 1, 1);
+const V0_1_2: Release = Release(0, 1, 2);
+const V0_1_3: Release = Release(0, 1, 3);
+const V0_1_4: Release = Release(0, 1, 4);
+const V0_1_5: Release = Release(0, 1, 5);
+const V0_1_6: Release = Release(0, 1, 6);
+
+const RELEASES: [Release; 7] = [V0_1_0, V0_1_1, V0_1_2, V0_1_3, V0_1_4, V0_1_5, V0_1_6];
+const PREVIOUS: Release = RELEASES[RELEASES.len() - 1];
+
+/// Returns all releases, oldest first, once any requested recording is complete.
+fn releases() -> impl Iterator<Item = Release> {
+    static RECORDING: Once = Once::new();
+    RECORDING.call_once(|| {
+        RELEASES.into_iter().filter(|it| it.is_being_recorded()).for_each(record::missing_fixtures);
+    });
+
+    // The output of a failed test thus ends with the release at fault.
+    RELEASES.into_iter().inspect(|release| println!("release {}", release.version()))
+}
 
 impl Release {
-    /// Returns whether the release has the features that [`extended`] uses.
-    fn is_extended(&self) -> bool {
-        self.0 != "0.1.0"
+    fn version(self) -> String {
+        format!("{}.{}.{}", self.0, self.1, self.2)
     }
 
-    fn is_being_recorded(&self) -> bool {
-        std::env::var_os("RELEASE").is_some_and(|version| version == self.0)
+    fn is_being_recorded(self) -> bool {
+        std::env::var("RELEASE").is_ok_and(|version| version == self.version())
     }
 
-    fn binary(&self) -> Option<PathBuf> {
-        std::env::var_os(format!("HOLM_RELEASED_{}", self.0.replace('.', "_"))).map(PathBuf::from)
+    fn binary(self) -> Option<PathBuf> {
+        let variable = format!("HOLM_RELEASED_{}", self.version().replace('.', "_"));
+        std::env::var_os(variable).map(PathBuf::from)
     }
 
-    fn golden(&self, name: &str) -> PathBuf {
-        Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden/released").join(self.0).join(name)
+    fn golden(self, name: &str) -> PathBuf {
+        let released = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden/released");
+        released.join(self.version()).join(name)
     }
 }
 
-/// Checks that every line recorded for each release is still in `current`; new lines are allowed.
-/// The file of a release holds only the lines that earlier releases lack.
+/// Checks that every line recorded for the previous release is still in `current`. New lines are
+/// allowed.
 fn check_still_supported(name: &str, current: &BTreeSet<String>) {
-    let mut released = BTreeSet::new();
-    for release in &RELEASES {
-        let path = release.golden(name);
-        if release.is_being_recorded() {
-            let added: String =
-                current.difference(&released).map(|line| format!("{line}\n")).collect();
-            fs::create_dir_all(release.golden("")).expect("made");
-            fs::write(&path, added).expect("written");
-        }
-        released.extend(fs::read_to_string(&path).expect("kept").lines().map(String::from));
-        assert!(released.len() > 20, "{name} holds nothing");
-        let missing: Vec<&str> = released.difference(current).map(String::as_str).collect();
-        let (version, lines) = (release.0, missing.join("\n"));
-        assert!(
-            missing.is_empty(),
-            "released in {version}, and gone or changed ({name}):\n{lines}"
-        );
+    let path = PREVIOUS.golden(name);
+    if PREVIOUS.is_being_recorded() && !path.exists() {
+        let lines: String = current.iter().map(|line| format!("{line}\n")).collect();
+        fs::write(&path, lines).unwrap();
     }
+
+    let released = fs::read_to_string(&path).unwrap();
+    assert!(released.lines().count() > 20, "{name} holds nothing");
+
+    let missing: Vec<_> = released.lines().filter(|line| !current.contains(*line)).collect();
+    assert!(missing.is_empty(), "released, and gone or changed ({name}):\n{}", missing.join("\n"));
 }

@@ -2,6 +2,7 @@
 //! [`fill`] uses them with any build that has them, and [`check`] verifies the data with this
 //! build.
 
+use super::{Release, couriers};
 use crate::support::{Run, TestCluster, request};
 use holm::server::client::{ClientRequest, random_key};
 use std::fs;
@@ -19,7 +20,7 @@ fn run(cluster: &TestCluster, id: u64, line: &str) -> String {
 
 /// Writes keys, and exchanges bundles with a temporary cluster that runs the same program. Leaves
 /// the courier's key in `courier`, and a bundle that is not imported yet in `courier/stick`.
-pub(super) fn fill(cluster: &TestCluster) {
+pub(super) fn fill(cluster: &TestCluster, release: Release) {
     cluster.json(1, &change_of_two_keys());
     // Log time stops while there is no leader, so the key survives years on a disk.
     let put = request("PUT /v1/kv/expiring?ttl_ms=86400000");
@@ -30,6 +31,7 @@ pub(super) fn fill(cluster: &TestCluster) {
     let (remote, stick) = (remote.bootstrap(), cluster.path("courier/stick"));
     fs::create_dir_all(&stick).unwrap();
     std::os::unix::fs::symlink(&stick, remote.path("stick")).unwrap();
+    let [export, import] = couriers::export_and_import(release);
     let harbour = |line: &str| run(cluster, 1, line);
     let plant = |line: &str| remote.holm(1, line).ok();
     let (own_key, plant_key) =
@@ -38,13 +40,13 @@ pub(super) fn fill(cluster: &TestCluster) {
     plant(&format!("courier add harbour --key {own_key} --gives status/ --accepts orders/"));
     plant("kv put status/tank full");
     harbour("kv put orders/1 pump --of plant");
-    harbour("courier pack plant stick");
-    plant("courier take stick --delete");
-    plant("courier pack harbour stick");
-    harbour("courier take stick --delete");
+    harbour(&format!("{export} plant stick"));
+    plant(&format!("{import} stick --delete"));
+    plant(&format!("{export} harbour stick"));
+    harbour(&format!("{import} stick --delete"));
     harbour("kv put orders/2 valve --of plant");
     plant("kv put status/tank empty");
-    plant("courier pack harbour stick");
+    plant(&format!("{export} harbour stick"));
 }
 
 /// Checks that each member has the data that [`fill`] wrote, and imports the remaining bundle.
@@ -59,6 +61,6 @@ pub(super) fn check(cluster: &TestCluster) {
         let couriers = run(id, "courier list");
         assert!(couriers.contains("1 (number 2)"), "request 2 is open: {couriers}");
     }
-    run(1, "courier take stick");
+    run(1, "courier import stick");
     assert_eq!(run(2, "kv get status/tank --of plant"), "empty");
 }

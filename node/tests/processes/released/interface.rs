@@ -1,9 +1,9 @@
-//! The interface that scripts and clients of the releases rely on, flattened to one fact per line:
+//! The interface that scripts and clients of the previous release rely on, one fact per line:
 //! commands, flags, variables, exit codes, JSON output and the HTTP API. The current facts come
 //! from golden files, which other tests compare with the binary and the router.
 
 use super::{RELEASES, check_still_supported};
-use holm::server::file::{Overrides, ServeConfig};
+use holm_server::file::{Overrides, ServeConfig};
 use serde_json::Value;
 use std::collections::BTreeSet;
 use std::fs;
@@ -113,7 +113,7 @@ fn released_http_api_is_still_supported() {
 
 #[test]
 fn released_config_file_still_loads() {
-    for release in &RELEASES {
+    for release in RELEASES {
         let path = release.golden("every-setting.toml");
         let config = ServeConfig::load(&path, &Overrides::default()).unwrap();
         assert_eq!((config.cluster.as_str(), config.snapshot_entries), ("kept", Some(60_000)));

@@ -1,111 +1,24 @@
-//! The stored cluster and the backup of each release, in `golden/released`. A stored cluster is the
-//! directories of three members as the released `holm init` and `holm serve` left them, with large
-//! files compressed.
+//! This build opens the clusters and backups that the releases' binaries have stored. `record.rs`
+//! describes each fixture.
 
-use super::{RELEASES, Release, check_still_supported, extended, used};
+use super::fixture::{load, shut_down};
+use super::{Release, V0_1_1, V0_1_4, check_still_supported, releases};
+use super::{couriers, extended, keys, membership, used};
 use crate::backups::ALL_CONFIGS;
-use crate::support::{PROGRAM, Run, TestCluster, command, free_address, write_file};
+use crate::support::{Run, TestCluster};
 use holm::config::Start;
 use std::collections::BTreeSet;
-use std::fs::{self, DirBuilder};
-use std::os::unix::fs::DirBuilderExt;
-use std::path::Path;
 
-/// The addresses in the stored logs. Only the recording of a release listens on them.
-const ADDRESSES: [&str; 3] = ["127.83.17.1:17601", "127.83.17.2:17601", "127.83.17.3:17601"];
-/// The size of the largest file that is stored uncompressed, in bytes.
-const PLAIN_BYTES_MAX: u64 = 64 * 1024;
-
-/// A file's name and contents.
-type NamedFile = (String, Vec<u8>);
-
-/// Recursively copies a directory, passing each file through `convert`.
-fn copy(from: &Path, to: &Path, convert: &dyn Fn(&str, Vec<u8>) -> NamedFile) {
-    DirBuilder::new().recursive(true).mode(0o700).create(to).expect("made");
-    for entry in fs::read_dir(from).expect("readable") {
-        let path = entry.expect("readable").path();
-        let name = path.file_name().and_then(|name| name.to_str()).expect("text");
-        if path.is_dir() {
-            copy(&path, &to.join(name), convert);
-        } else {
-            let (name, bytes) = convert(name, fs::read(&path).expect("readable"));
-            write_file(&to.join(name), bytes, 0o600);
-        }
-    }
-}
-
-fn compress(name: &str, bytes: Vec<u8>) -> NamedFile {
-    if bytes.len() as u64 <= PLAIN_BYTES_MAX {
-        return (name.into(), bytes);
-    }
-    (format!("{name}.zst"), zstd::encode_all(&bytes[..], 19).expect("packed"))
-}
-
-fn decompress(name: &str, bytes: Vec<u8>) -> NamedFile {
-    match name.strip_suffix(".zst") {
-        Some(name) => (name.into(), zstd::decode_all(&bytes[..]).expect("whole")),
-        None => (name.into(), bytes),
-    }
-}
-
-/// Returns a stopped cluster with a copy of the files in `directory`, and with free HTTP ports.
-fn load(directory: &Path) -> TestCluster {
-    let mut cluster = TestCluster::new(ADDRESSES.len(), "");
-    copy(directory, cluster.directory(), &decompress);
-    cluster.prelude = "export HOLM_SEGMENT_BYTES=8388608 HOLM_SNAPSHOT_ENTRIES=100".into();
-    cluster.ids().for_each(|id| cluster.set(id, "http", cluster.endpoint(id).to_string()));
-    cluster
-}
-
-/// Loads a stored cluster, and moves its members to free addresses. A member that does not respond
-/// at its address in the log is dialed at its address in the topology file.
-fn load_release(release: &Release) -> TestCluster {
-    println!("release {}", release.0);
-    let cluster = load(&release.golden("cluster"));
-    let mut topology = cluster.read("topology.toml");
-    for (id, stored) in (1..).zip(ADDRESSES) {
-        let address = free_address();
-        topology = topology.replace(stored, &address);
-        cluster.set(id, "listen", address);
-    }
-    fs::write(cluster.path("topology.toml"), topology).unwrap();
-    cluster
-}
-
-fn shut_down(cluster: &mut TestCluster) {
-    (1..=3).for_each(|id| cluster.stop(id).unwrap());
-    assert_eq!([1, 2, 3].map(|id| cluster.wait_for_exit(id)), [Some(0); 3]);
-}
-
-/// Records the stored cluster with the release's binary, or with this build if it is the release.
-fn record(release: &Release) {
-    let (program, dir) = (release.binary().unwrap_or(PROGRAM.into()), tempfile::tempdir().unwrap());
-    let addresses = ADDRESSES.map(|address| format!("--address={address}"));
-    command(&program, "init --cluster kept --dir").arg(dir.path()).args(addresses).ok();
-    let mut cluster = load(dir.path());
-    cluster.program = program;
-    let mut cluster = cluster.bootstrap();
-    used::fill(&cluster);
-    if release.is_extended() {
-        extended::fill(&cluster);
-    }
-    let backup = dir.path().join("backup");
-    cluster.holm(1, "backup").arg(&backup).ok();
-    shut_down(&mut cluster);
-    for path in cluster.ids().flat_map(|id| [cluster.data_of(id).join("lock"), cluster.log_of(id)])
-    {
-        fs::remove_file(path).unwrap();
-    }
-    let _ = fs::remove_dir_all(release.golden("cluster"));
-    copy(cluster.directory(), &release.golden("cluster"), &compress);
-    fs::copy(backup, release.golden("cluster.backup")).unwrap();
-}
+/// The uses of each feature in the fixture `features`.
+const PARTS: [&str; 2] = ["snapshot", "tail"];
+/// The epoch before any restore or recovery.
+const FIRST_EPOCH: &str = "0000000000000000";
 
 /// Starts the members, and checks that they have all the data that the release stored.
-fn start_and_check(cluster: &mut TestCluster, release: &Release) {
+fn start_and_check(cluster: &mut TestCluster, release: Release) {
     cluster.launch_all(Start::Join);
     used::check(cluster);
-    if release.is_extended() {
+    if release >= V0_1_1 {
         extended::check(cluster);
     }
 }
@@ -113,11 +26,8 @@ fn start_and_check(cluster: &mut TestCluster, release: &Release) {
 #[test]
 fn released_cluster_opens_with_all_data() {
     let mut names = BTreeSet::new();
-    for release in &RELEASES {
-        if release.is_being_recorded() {
-            record(release);
-        }
-        let mut cluster = load_release(release);
+    for release in releases() {
+        let mut cluster = load(release, "cluster");
         start_and_check(&mut cluster, release);
         // Some metrics exist only once a feature is used.
         let metrics = cluster.metrics(1);
@@ -136,12 +46,12 @@ fn rewind_to_end(cluster: &TestCluster) {
 
 #[test]
 fn released_directory_rewinds_with_all_data() {
-    for release in &RELEASES {
-        let mut cluster = load_release(release);
+    for release in releases() {
+        let mut cluster = load(release, "cluster");
         rewind_to_end(&cluster);
 
         // 0.1.0 has no commit hint, so only its snapshot is known to be committed.
-        if !release.is_extended() {
+        if release < V0_1_1 {
             assert_eq!(cluster.holm(1, "kv get key/0 --backup rewound").ok(), "value 75 ü");
             continue;
         }
@@ -155,12 +65,62 @@ fn released_directory_rewinds_with_all_data() {
 
 #[test]
 fn released_backup_restores_all_data() {
-    for release in &RELEASES {
-        let mut cluster = load_release(release);
+    for release in releases() {
+        let mut cluster = load(release, "cluster");
         (1..=3).for_each(|id| cluster.wipe(id));
         let mut restore = cluster.holm(1, &format!("restore {ALL_CONFIGS}"));
         restore.arg(release.golden("cluster.backup")).ok();
         start_and_check(&mut cluster, release);
         shut_down(&mut cluster);
+    }
+}
+
+#[test]
+fn released_features_work_from_snapshot_and_log() {
+    for release in releases() {
+        let mut cluster = load(release, "features");
+        cluster.launch_all(Start::Join);
+        for part in PARTS {
+            keys::check(&cluster, 1, release, part);
+            keys::check(&cluster, 2, release, part);
+            keys::check_retries(&cluster, release, part);
+            if release >= V0_1_1 {
+                couriers::check(&cluster, release, part);
+            }
+        }
+        membership::check(&cluster, release, &PARTS);
+
+        // Member 3, which is the witness from 0.1.2 on, still completes a quorum.
+        cluster.transfer_to(1);
+        cluster.kill(2);
+        cluster.put(1, "without", "member 2");
+    }
+}
+
+/// Starts a fixture, and checks that only its members are in a new epoch, with these parts.
+fn check_new_epoch(release: Release, name: &str, start: Start, parts: &[&str]) {
+    let mut cluster = load(release, name);
+    cluster.launch_all(start);
+    for part in parts {
+        cluster.ids().for_each(|id| keys::check(&cluster, id, release, part));
+    }
+
+    assert_eq!(cluster.members(1).members.len(), cluster.ids().count());
+    assert_ne!(cluster.status(1).epoch.unwrap(), FIRST_EPOCH);
+    cluster.put(1, "key", "value");
+}
+
+#[test]
+fn released_recovery_keeps_all_data() {
+    for release in releases() {
+        check_new_epoch(release, "recovered", Start::Join, &["snapshot", "tail", "recovered"]);
+    }
+}
+
+#[test]
+fn released_staged_restore_keeps_all_data() {
+    for release in releases().filter(|release| *release >= V0_1_4) {
+        check_new_epoch(release, "staged", Start::Bootstrap, &["snapshot"]);
+        check_new_epoch(release, "restored", Start::Join, &["snapshot", "restored"]);
     }
 }

@@ -1,14 +1,17 @@
 //! A rolling upgrade under load. The members are upgraded one by one, and are downgraded to the
 //! release once while another member still runs it.
 
-use super::{Release, extended, used};
+use super::{PREVIOUS, extended, keys, used};
 use crate::support::{Clients, PROGRAM, Run, TestCluster, poll};
 use std::path::Path;
+
+/// The step after which member 1 stays upgraded, while the others still run the release.
+const MIXED_STEP: usize = 2;
 
 #[test]
 #[ignore = "needs the released binary; run `cargo xtask compat --upgrade`"]
 fn rolling_upgrade_loses_nothing() {
-    let binary = Release("0.1.6").binary();
+    let binary = PREVIOUS.binary();
     upgrade(&binary.expect("NOT RUN: `cargo xtask compat --upgrade` builds the release"));
 }
 
@@ -32,21 +35,30 @@ fn upgrade(old: &Path) {
         cluster.restart(id);
         cluster.hits(id);
         clients.wait_for_progress();
-        if step == 2 {
-            // With one new and two old members, all must apply commands in the same way.
-            used::fill(&cluster);
-            // The status lists the builds although an old member leads.
-            cluster.transfer_to(2);
-            let status =
-                format!("status -v --endpoint {},{}", cluster.endpoint(1), cluster.endpoint(2));
-            poll(|| cluster.holm(1, &status).ok(), |text| text.contains("the state has version"));
-        } else if step == 3 {
-            // Member 3 still runs the release, and member 2 is downgraded next.
-            cluster.program = old.into();
-            extended::fill(&cluster);
+        if step == MIXED_STEP {
+            use_features(&mut cluster, old);
         }
     }
+
     assert_eq!(clients.stop(), cluster.hits(1));
     used::check(&cluster);
     extended::check(&cluster);
+    for id in cluster.ids() {
+        keys::check(&cluster, id, PREVIOUS, "mixed");
+    }
+}
+
+/// Writes to a cluster whose member 1 alone is upgraded. All members must apply the commands alike.
+fn use_features(cluster: &mut TestCluster, old: &Path) {
+    used::fill(cluster);
+    keys::fill(cluster, PREVIOUS, "mixed");
+
+    // The status lists the builds although an old member leads.
+    cluster.transfer_to(2);
+    let status = format!("status -v --endpoint {},{}", cluster.endpoint(1), cluster.endpoint(2));
+    poll(|| cluster.holm(1, &status).ok(), |text| text.contains("the state has version"));
+
+    // The release's command, and a remote cluster of the release, talk to the upgraded member.
+    cluster.program = old.into();
+    extended::fill(cluster, PREVIOUS);
 }
