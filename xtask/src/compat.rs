@@ -13,8 +13,6 @@ struct Release {
 }
 
 const PREVIOUS: Release = Release { version: "0.1.6", commit: "2f3dd9f6d860" };
-/// The release that `sim/upgrades` links.
-const SIMULATED: Release = Release { version: "0.1.0", commit: "e27af1ab7619" };
 
 #[derive(clap::Args)]
 pub(super) struct CompatArgs {
@@ -54,15 +52,11 @@ fn check_upgrade(binary: Option<&Path>) -> Result<(), String> {
     run(test)
 }
 
-/// `cargo xtask upgrades`: runs the simulation in `sim/upgrades`, which mixes a release with the
-/// current code in one cluster.
+/// `cargo xtask upgrades`: runs the simulation in `sim/upgrades`, which mixes the previous release
+/// with the current code in one cluster.
 pub(super) fn upgrades(seeds: &str) -> Result<(), String> {
-    let source = root().join("target/released");
-    check_out(&SIMULATED, &source)?;
-
-    // Give the release another version number, because Cargo can't lock two path dependencies with
-    // the same name and version.
-    replace_in(&source.join("Cargo.toml"), &format!("\"{}\"", SIMULATED.version), "\"0.0.1\"")?;
+    // The simulation's manifest names this path, so it can't follow `CARGO_TARGET_DIR`.
+    check_out(&PREVIOUS, &root().join(format!("target/released-{}", PREVIOUS.commit)))?;
 
     let mut command = cargo(&["run", "--manifest-path", "sim/upgrades/Cargo.toml"]);
     command.args(MADSIM).arg("--target-dir").arg(target()).args(["--", seeds]);

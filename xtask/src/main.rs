@@ -119,7 +119,7 @@ enum Task {
     /// Compile the documented programs of the previous release with today's library, and upgrade a
     /// cluster of that release under load.
     Compat(compat::CompatArgs),
-    /// Run the code of 0.1.0 and today's in one simulated cluster, with upgrades and downgrades at
+    /// Run the code of 0.1.6 and today's in one simulated cluster, with upgrades and downgrades at
     /// its restarts.
     Upgrades {
         /// The seeds, as FIRST..END.

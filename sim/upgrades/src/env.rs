@@ -2,59 +2,63 @@
 //! traits of the released version.
 
 use bytes::Bytes;
-use released::{Answer, Listener, Stream};
-use released_wal::{Done, File, Job};
+use released::env::{self, BoxFuture, File, Job, JobCallback, Listener, Stream};
 use std::io;
 use std::sync::Arc;
+use std::time::Duration;
 
 #[derive(Debug)]
 struct Adapted<T>(T);
 
 /// Wraps an environment of the current version for use by the released version.
-pub(crate) fn for_release(env: &holm::env::Environment) -> released::Edges {
-    released::Edges {
-        disk: Arc::new(Adapted(env.disk.clone())),
-        clock: Arc::new(Adapted(env.clock.clone())),
-        entropy: Arc::new(Adapted(env.entropy.clone())),
-        network: Arc::new(Adapted(env.network.clone())),
+pub(crate) fn for_release(current: &holm::env::Environment) -> env::Environment {
+    env::Environment {
+        disk: Arc::new(Adapted(current.disk.clone())),
+        clock: Arc::new(Adapted(current.clock.clone())),
+        entropy: Arc::new(Adapted(current.entropy.clone())),
+        network: Arc::new(Adapted(current.network.clone())),
     }
 }
 
-impl released::Clock for Adapted<Arc<dyn holm::env::Clock>> {
+impl env::Clock for Adapted<Arc<dyn holm::env::Clock>> {
     fn now(&self) -> u64 {
         self.0.now()
     }
+
+    fn wall_time(&self) -> Duration {
+        self.0.wall_time()
+    }
 }
 
-impl released::Entropy for Adapted<Arc<dyn holm::env::Entropy>> {
+impl env::Entropy for Adapted<Arc<dyn holm::env::Entropy>> {
     fn draw(&self) -> u64 {
         self.0.draw()
     }
 }
 
-impl released::Network for Adapted<Arc<dyn holm::env::Network>> {
-    fn dial(&self, address: &str) -> Answer<'_, Stream> {
+impl env::Network for Adapted<Arc<dyn holm::env::Network>> {
+    fn dial(&self, address: &str) -> BoxFuture<'_, Stream> {
         Box::pin(stream(self.0.dial(address)))
     }
 
-    fn listen(&self, address: &str) -> Answer<'_, Listener> {
+    fn listen(&self, address: &str) -> BoxFuture<'_, Listener> {
         let listener = self.0.listen(address);
         Box::pin(async { Ok(Box::new(Adapted(listener.await?)) as Listener) })
     }
 }
 
-impl released::Accept for Adapted<holm::env::Listener> {
-    fn accept(&mut self) -> Answer<'_, Stream> {
+impl env::Accept for Adapted<holm::env::Listener> {
+    fn accept(&mut self) -> BoxFuture<'_, Stream> {
         Box::pin(stream(self.0.accept()))
     }
 }
 
-async fn stream(current: Answer<'_, holm::env::Stream>) -> io::Result<Stream> {
+async fn stream(current: BoxFuture<'_, holm::env::Stream>) -> io::Result<Stream> {
     let holm::env::Stream { reader, writer, from } = current.await?;
     Ok(Stream { reader, writer, from })
 }
 
-impl released_wal::Disk for Adapted<Arc<dyn holm_wal::Disk>> {
+impl env::Disk for Adapted<Arc<dyn holm::env::Disk>> {
     fn create(&self, name: &str, bytes: u64) -> io::Result<Arc<dyn File>> {
         Ok(Arc::new(Adapted(self.0.create(name, bytes)?)))
     }
@@ -75,16 +79,20 @@ impl released_wal::Disk for Adapted<Arc<dyn holm_wal::Disk>> {
         self.0.list()
     }
 
+    fn free_bytes(&self) -> Option<u64> {
+        self.0.free_bytes()
+    }
+
     fn sync_directory(&self) -> io::Result<()> {
         self.0.sync_directory()
     }
 
-    fn run(&self, job: Job, done: Done) {
+    fn run(&self, job: Job, done: JobCallback) {
         self.0.run(job, done);
     }
 }
 
-impl File for Adapted<Arc<dyn holm_wal::File>> {
+impl File for Adapted<Arc<dyn holm::env::File>> {
     fn len(&self) -> u64 {
         self.0.len()
     }

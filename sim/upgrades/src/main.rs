@@ -4,17 +4,14 @@
 //!
 //! Clients write one key through members of both versions, and retry under the same idempotency
 //! key. Every write must take effect exactly once, every read must be linearizable, no member may
-//! stop, and all members must agree at the end. Commands that the released version lacks must be
-//! refused.
+//! stop, and all members must agree at the end.
 
 mod env;
 mod member;
 
-use holm::courier::{Policy, Step};
-use holm::store::Change;
 use holm::topology::Topology;
 use holm_sim::{FailedService, Machine, Machines, Sweep, check_node};
-use member::{Member, Version, public_key};
+use member::{Member, Version, WriteKind, public_key};
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
@@ -75,9 +72,6 @@ fn run(seed: u64) -> Result<(), FailedService> {
     let clients = move |machines: Machines<Member>| async move {
         let history = RefCell::default();
         tokio::try_join!(biased; client("a", &machines, &history), client("b", &machines, &history))?;
-        if has_pinned_member {
-            try_new_commands(&machines).await?;
-        }
         check_agreement(&machines, &history.into_inner()).await
     };
 
@@ -114,16 +108,18 @@ async fn client(
     history: &RefCell<History>,
 ) -> Result<(), String> {
     let start = Instant::now();
-    for number in (0..).take_while(|_| start.elapsed() < FAULTS) {
+    let kinds = [WriteKind::Single, WriteKind::Batch, WriteKind::Change].into_iter().cycle();
+    for (number, kind) in kinds.enumerate().take_while(|_| start.elapsed() < FAULTS) {
         let name = format!("{name}{number}");
         let before = history.borrow().highest;
-        let written = retry_until_some(async || machines.any().await.write(&name).await).await;
+        let written =
+            retry_until_some(async || machines.any().await.write(&name, kind).await).await;
         if written <= before || !history.borrow_mut().written.insert(written) {
             return Err(format!("write {name} got revision {written}, after {before} was known"));
         }
 
         // `name` is the idempotency key, so this is a retry.
-        if machines.any().await.write(&name).await.is_some_and(|again| again != written) {
+        if machines.any().await.write(&name, kind).await.is_some_and(|again| again != written) {
             return Err(format!("a retry of write {name} got another revision than {written}"));
         }
 
@@ -148,26 +144,6 @@ async fn retry_until_some(request: impl AsyncFn() -> Option<u64>) -> u64 {
             return response;
         }
     }
-}
-
-/// Checks that members of the current version refuse to propose commands that a member of the
-/// released version could not decode.
-async fn try_new_commands(machines: &Machines<Member>) -> Result<(), String> {
-    for id in 1..=machines.count() {
-        let Some(Member::Today(node)) = machines.handle(id) else { continue };
-
-        // `change` and `courier` both propose commands that the released version lacks. The
-        // arguments are arbitrary, because both calls must fail.
-        let terms = Policy::new(public_key(1));
-        let add = Step::Add { name: "plant".into(), terms, drawn: 1, replace: false };
-        if node.change_keys(&Change::default(), <_>::default()).await.is_ok()
-            || node.courier(&add, <_>::default()).await.is_ok()
-        {
-            return Err(format!("member {id} has proposed a command that the release lacks"));
-        }
-        count("new commands refused", 2);
-    }
-    Ok(())
 }
 
 /// Checks that every member's revision equals the number of acknowledged writes, and counts the

@@ -1,6 +1,5 @@
 //! A member of either version that runs the server's key-value store. Macros compile the same
 //! source against both versions.
-#![allow(deprecated, reason = "one macro serves both versions, so it needs the names of 0.1.0")]
 
 use holm_sim::{Machine, ServiceError};
 use std::time::Duration;
@@ -13,6 +12,14 @@ pub(crate) enum Version {
     Today,
 }
 
+/// A kind of log entry. The first batch and the first change need each member's confirmation.
+#[derive(Clone, Copy)]
+pub(crate) enum WriteKind {
+    Single,
+    Batch,
+    Change,
+}
+
 #[derive(Clone)]
 pub(crate) enum Member {
     Released(released::Node<released::store::Store>),
@@ -22,9 +29,11 @@ pub(crate) enum Member {
 /// Opens a node of the crate `$holm` with encrypted links, small segments and frequent snapshots.
 macro_rules! open {
     ($holm:ident, $id:expr, $topology:expr, $env:expr) => {{
-        use $holm::*;
-        let pair = KeyPair::of([$id as u8 * 8; 32].into());
-        let ring = KeyRing::of(Secret::generate(&mut |bytes| bytes.fill(1)));
+        use $holm::config::{KeyPair, KeyRing, Listen, Secret, Security, Start};
+        use $holm::{Config, Node, OpenError, store, topology};
+
+        let pair = KeyPair::from_private_key([$id as u8 * 8; 32].into());
+        let ring = KeyRing::from_secret(Secret::generate(&mut |bytes| bytes.fill(1)));
         let topology = topology::Topology::parse($topology)?;
 
         let open = |start| {
@@ -96,14 +105,30 @@ impl Member {
     }
 
     /// Writes the test key with `name` as the idempotency key, and returns the new revision.
-    pub(crate) async fn write(&self, name: &str) -> Option<u64> {
+    pub(crate) async fn write(&self, name: &str, kind: WriteKind) -> Option<u64> {
         with_node!(self, version, node => {
-            use version::store::{Command, Reply};
-            let put = Command::Put { key: "key".into(), value: vec![7; 200].into(), expect: None };
+            use version::store::{Change, Changed, Command, Put, Reply};
+            let value = vec![7; 200];
+            let put = Command::Put { key: "key".into(), value: value.clone().into(), expect: None };
             let key = Some(name.to_owned().into());
-            let applied = node.propose_with(put, version::ProposeOptions { key, timeout: None });
+            let options = version::ProposeOptions { key, timeout: None };
 
-            match applied.await.ok()?.reply {
+            let reply = match kind {
+                WriteKind::Single => node.propose_with(put, options).await.ok()?.reply,
+                WriteKind::Batch => {
+                    node.propose_batch_with([put], options).await.ok()?.reply.remove(0)
+                }
+                WriteKind::Change => {
+                    let mut change = Change::default();
+                    change.put.insert("key".into(), Put { value: value.into(), ttl_ms: None });
+                    return match node.change_keys(&change, options).await.ok()?.reply {
+                        Changed::Applied { revision } => Some(revision),
+                        other => panic!("a change was answered with {other:?}"),
+                    };
+                }
+            };
+
+            match reply {
                 Reply::Put { revision } => Some(revision),
                 other => panic!("a put was answered with {other:?}"),
             }
@@ -122,6 +147,6 @@ impl Member {
     /// Returns the number of snapshots that this member has installed from a leader since it
     /// started.
     pub(crate) fn installed(&self) -> u64 {
-        with_node!(self, version, node => version::Node::measures(node).snapshots_installed)
+        with_node!(self, version, node => version::Node::metrics(node).snapshots_installed)
     }
 }
