@@ -164,7 +164,6 @@
 
 #[cfg(feature = "admin")]
 pub mod admin;
-mod compat;
 #[cfg(all(doctest, feature = "server"))]
 mod guides;
 pub mod rendezvous;
@@ -174,8 +173,6 @@ pub mod session;
 #[cfg(all(feature = "testing", not(madsim)))]
 pub mod testing;
 
-#[doc(hidden)]
-pub use compat::root::*;
 #[doc(inline)]
 pub use holm_raft_core::Index;
 #[doc(inline)]
@@ -191,20 +188,6 @@ pub use holm_runtime::{courier, store, topology};
 pub use holm_server::client::Remote;
 #[doc(inline)]
 pub use holm_state::{Outbox, Queryable};
-
-// Hooks for Holm's own fuzzer and simulator.
-#[doc(hidden)]
-pub use holm_runtime::config::text::read as read_text_file;
-#[doc(hidden)]
-#[allow(unused_imports, unreachable_pub, reason = "empty without mutations")]
-pub use holm_runtime::mutation_hooks::*;
-#[cfg(feature = "fuzzing")]
-#[doc(hidden)]
-pub use holm_runtime::session::fuzz::fuzz_sessions;
-#[doc(hidden)]
-pub use holm_runtime::state::replica::harness;
-#[doc(hidden)]
-pub use holm_state::{durable::Database, hash::StateHash};
 
 pub mod backup {
     //! Backups and disaster recovery.
@@ -346,8 +329,6 @@ pub mod join {
     //! [`NodeBuilder::join`](crate::NodeBuilder::join). It starts as a learner, and is promoted to
     //! voter once it has caught up. A program that manages its own keys calls [`join_as`] instead.
 
-    #[doc(hidden)]
-    pub use holm_runtime::join::NoJoinTicket;
     #[doc(inline)]
     pub use holm_runtime::join::{
         JoinError, JoinOptions, JoinTicket, ParseJoinTicketError, join, join_as,
@@ -367,8 +348,6 @@ pub mod members {
         Change, ChangeOptions, IncarnationNumber, Member, MemberRole, Members, MembershipError,
         NewMember, Promotion, Refusal, Risk, StorageKind,
     };
-    #[doc(hidden)]
-    pub use holm_runtime::members::{NotChanged, Standing, Votes};
 }
 
 pub mod rpc {
@@ -413,13 +392,7 @@ pub mod status {
         MemberVerdict, Metrics, PeerTimeouts, Role, SnapshotReport, StateComparison, StateProblem,
         Status, Timeouts, Verification, WitnessState, WitnessStatus,
     };
-
-    #[doc(hidden)]
-    pub use crate::compat::status::*;
 }
-
-#[doc(hidden)]
-pub use holm_picture as picture;
 
 /// Compiles and runs the README's example as a doctest.
 #[cfg(doctest)]

@@ -9,5 +9,3 @@ pub use holm_server::routing as http;
 pub use holm_runtime::rendezvous::{Affinity, CLAIM_TIME_MAX, CLAIM_TIME_MIN, Claim, ClaimError};
 #[doc(inline)]
 pub use holm_runtime::rendezvous::{Fence, Holder, Owners, Placement, WeightedMember};
-
-pub use crate::compat::rendezvous::*;

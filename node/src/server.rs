@@ -5,7 +5,14 @@
 //! with [`http::router`], or with [`http::router_behind`] and the tokens of [`access`].
 
 #[doc(hidden)]
-pub use crate::compat::server::root::*;
+pub mod client {
+    //! The HTTP client with which the examples `routes` and `rendezvous` call their servers.
+
+    pub use holm_server::client::{
+        Access, Client, ClientError, ClientRequest, ClientResponse, Endpoint, Sent, percent_encode,
+        random_key,
+    };
+}
 
 pub mod access {
     //! Authentication and authorization for HTTP. A client presents a bearer [`Token`], and the
@@ -14,8 +21,6 @@ pub mod access {
     //! A member's configuration file can also limit a token to key prefixes, or give it the role
     //! `courier`.
 
-    #[doc(hidden)]
-    pub use crate::compat::server::access::*;
     #[doc(inline)]
     pub use holm_server::web::access::{KnownToken, Role, TOKENS_MAX, Token, TokenHash, Tokens};
 }
@@ -25,8 +30,6 @@ pub mod http {
     //! authentication and limits. Any data member can serve any request. The repository's
     //! `docs/reference/http.md` documents the API.
 
-    #[doc(hidden)]
-    pub use crate::compat::server::http::*;
     #[doc(inline)]
     pub use holm_server::http::{Gate, Guarded, router, router_behind};
 }
@@ -34,8 +37,6 @@ pub mod http {
 pub mod limits {
     //! Limits on HTTP connections and requests. Every rejection names the limit that caused it.
 
-    #[doc(hidden)]
-    pub use crate::compat::server::limits::*;
     #[doc(inline)]
     pub use holm_server::limits::{Limits, REQUESTS_PER_SECOND_FOREIGN};
 }

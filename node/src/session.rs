@@ -40,6 +40,3 @@ pub use holm_runtime::session::{SealError, Sealer, SessionError, SessionOptions,
 pub use holm_runtime::session::{Ticket, TicketError, Tickets};
 #[cfg(feature = "axum")]
 pub use layer::{Session, SessionData, SessionLayer, SessionService};
-
-#[cfg(feature = "axum")]
-pub use crate::compat::session::*;

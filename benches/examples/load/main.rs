@@ -24,7 +24,7 @@ mod workload;
 use clap::Parser;
 use clients::Clients;
 use history::History;
-use holm::server::cluster::Cluster;
+use holm_cli::cluster::Cluster;
 use nemesis::{Nemesis, Target};
 use network::{MEMBERS, Network};
 use std::hash::{BuildHasher, RandomState};

@@ -8,7 +8,7 @@
 use crate::history::History;
 use crate::network::{MEMBERS, Network};
 use crate::{Random, TIMEOUT};
-use holm::server::cluster::{Cluster, ClusterError, ProxyMode};
+use holm_cli::cluster::{Cluster, ClusterError, ProxyMode};
 use std::fmt;
 use std::ops::Range;
 use std::time::{Duration, Instant};

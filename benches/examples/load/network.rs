@@ -4,8 +4,8 @@
 //! is a ring: each member may dial only the next one. Among three members that still links every
 //! pair, and each proxy carries exactly one link.
 
-use holm::server::cluster::{Plan, Proxy, ProxyMode, free_ports};
 use holm::topology::{Island, Link, Member, Topology};
+use holm_cli::cluster::{Plan, Proxy, ProxyMode, free_ports};
 use std::collections::BTreeMap;
 use std::io;
 

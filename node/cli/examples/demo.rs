@@ -9,7 +9,7 @@ use std::process::{Command, ExitCode};
 fn main() -> std::io::Result<ExitCode> {
     // With arguments, this program is `holm`, because the demo starts its members from it.
     if env::args_os().len() > 1 {
-        return Ok(holm_cli::commands::main());
+        return Ok(holm_cli::commands::main(env!("CARGO_PKG_VERSION")));
     }
 
     let status = Command::new(env::current_exe()?).arg("demo").status()?;

@@ -77,16 +77,10 @@ impl Failure {
     }
 }
 
-/// Runs the command line of this process and returns its exit code.
+/// Runs the command line of this process and returns its exit code. `--version` prints `version`
+/// after the name.
 #[must_use]
-pub fn main() -> ExitCode {
-    main_with_version(env!("CARGO_PKG_VERSION"))
-}
-
-/// Like [`main`], with the text that `--version` prints after the name.
-#[doc(hidden)]
-#[must_use]
-pub fn main_with_version(version: &'static str) -> ExitCode {
+pub fn main(version: &'static str) -> ExitCode {
     if let Err(error) = interrupt::install() {
         print_error(&format!("can't install the signal handlers: {error}"));
         return ExitCode::from(EXIT_FAILED);

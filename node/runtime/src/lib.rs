@@ -72,13 +72,6 @@ pub use storage::replay::{Replay, ReplayError, ReplayStep, replay};
 pub use storage::restore::{RestoreError, Restored, restore, restore_from};
 pub use storage::stage::{Staged, stage, stage_from};
 
-/// The hooks that `holm` re-exports whenever any crate, such as the simulator, enables them.
-pub mod mutation_hooks {
-    #[cfg(feature = "mutations")]
-    #[doc(hidden)]
-    pub use crate::{Mutation, mutation_is_on, with_mutation};
-}
-
 /// Sends the `tracing` events of the current thread to `subscriber` until the returned guard is
 /// dropped.
 #[cfg(test)]

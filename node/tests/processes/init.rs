@@ -3,7 +3,7 @@
 
 use crate::support::{Outcome, Run, holm};
 use holm::config::{KeyPair, KeyRing, PrivateKey, PublicKey, Security};
-use holm::server::file::{Overrides, ServeConfig, Storage};
+use holm_server::file::{Overrides, ServeConfig, Storage};
 use std::collections::BTreeSet;
 use std::fs;
 use std::os::unix::fs::PermissionsExt;

@@ -3,8 +3,8 @@
 
 use crate::security::member::read_until_closed;
 use crate::support::{Clients, RUNTIME, Run, TestCluster, WAIT_TIMEOUT, free_address, poll, route};
-use holm::server::cluster::{Proxy, ProxyMode};
 use holm::topology::Topology;
+use holm_cli::cluster::{Proxy, ProxyMode};
 use std::io::Write;
 use std::net::TcpStream;
 

@@ -3,8 +3,8 @@
 use crate::support::{
     PROGRAM, Process, RUNTIME, Run, TestCluster, free_address, holm, poll, request,
 };
-use holm::server::cluster::{Proxy, ProxyMode};
 use holm::topology::Topology;
+use holm_cli::cluster::{Proxy, ProxyMode};
 use rustix::process::{Pid, Signal, kill_process};
 use std::io::{BufRead, BufReader};
 use std::process::{Command, Stdio};

@@ -2,7 +2,7 @@
 
 use crate::support::{Process, Run, TestCluster, poll, write_file};
 use holm::members::MemberRole;
-use holm::server::cluster::free_ports;
+use holm_cli::cluster::free_ports;
 use std::fs;
 use std::process::{Command, Stdio};
 

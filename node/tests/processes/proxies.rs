@@ -2,7 +2,7 @@
 
 use crate::security::tls::CERTIFICATES;
 use crate::support::{Process, Run, TestCluster, holm, poll};
-use holm::server::cluster::free_ports;
+use holm_cli::cluster::free_ports;
 use serde_json::Value;
 use std::fs;
 use std::net::TcpStream;

@@ -14,7 +14,7 @@ pub(crate) use cluster::{TestCluster, request, route};
 pub(crate) use command::{Outcome, PROGRAM, Process, Run, command, holm};
 pub(crate) use holm_runtime::testing::{admit, admit_alone};
 
-use holm::server::cluster::free_ports;
+use holm_cli::cluster::free_ports;
 use std::fmt::Debug;
 use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt;

@@ -1,4 +1,4 @@
-//! The `holm` binary. The implementation is in `holm::server`.
+//! The `holm` binary. The implementation is in `holm_cli`.
 #![forbid(unsafe_code)]
 
 mod allocator;
@@ -7,5 +7,5 @@ use std::process::ExitCode;
 
 fn main() -> ExitCode {
     allocator::fit_into_resource_limits();
-    holm::server::cli::main_with_version(holm_version::version!())
+    holm_cli::commands::main(holm_version::version!())
 }

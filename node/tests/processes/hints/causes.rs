@@ -1,8 +1,8 @@
 //! The problems of three nodes. Unless a cause says otherwise, member 1 leads.
 
 use super::nodes::{Action, EARLY_KEY, LARGE_KEY, Nodes, put};
+use holm::config::{KeyRing, Secret, Security};
 use holm::store::Store;
-use holm::{KeyRing, Secret, Security};
 use holm_runtime::testing::{Cluster, Medium, Shape, wait_for_status};
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -1,10 +1,11 @@
 //! An operator of three nodes in virtual time.
 
 use super::{NodeCause, Step};
+use holm::Node;
 use holm::health::{Diagnosis, Verdict};
 use holm::members::MemberRole;
+use holm::status::Role;
 use holm::store::{Command, Store};
-use holm::{Node, Role};
 use holm_runtime::health::diagnosis::{Survey, authority};
 use holm_runtime::testing::{Cluster, TIMEOUT, key_ring, readmit, wait_until};
 use std::collections::BTreeMap;
