@@ -5,8 +5,6 @@
 mod ports;
 mod proxy;
 
-pub use crate::compat::cluster::*;
-
 use crate::client::{Client, ClientError, ClientRequest, ClientResponse, Endpoint};
 use holm_runtime::cluster::topology::{Island, Member, Topology};
 use holm_runtime::config::Start;

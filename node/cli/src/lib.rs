@@ -6,7 +6,6 @@
 mod bench;
 pub mod cluster;
 pub mod commands;
-mod compat;
 mod demo;
 #[cfg(any(test, feature = "fuzzing"))]
 pub mod fuzz;

@@ -48,11 +48,8 @@ fn commands(help: &str) -> Vec<String> {
 /// The path and help text of a command.
 type Help = (Vec<String>, String);
 
-/// The help of every command, including the two hidden aliases.
-static HELP: LazyLock<Vec<Help>> = LazyLock::new(|| {
-    let alias = |name: &str| vec!["courier".into(), name.into()];
-    [Vec::new(), alias("pack"), alias("take")].into_iter().flat_map(collect_help).collect()
-});
+/// The help of every command.
+static HELP: LazyLock<Vec<Help>> = LazyLock::new(|| collect_help(Vec::new()));
 
 /// Recursively collects the help texts of the command at `path` and all its subcommands.
 fn collect_help(path: Vec<String>) -> Vec<Help> {
@@ -163,7 +160,7 @@ const TICKET: &str = "a/4/60rk-4csm-6mv3-ee1s-c5h6-6s35-cst9";
 /// At least one failing invocation of each command, with its exit code. `DIR` is a directory that
 /// contains `sound.toml` and a file named `there`, and `PORT` is in use. Commands that contact a
 /// member find none.
-const FAILURES: [(&str, i32); 78] = [
+const FAILURES: [(&str, i32); 73] = [
     ("backup DIR/new", 1),
     ("backup DIR/there", 1),
     ("bench --clients 0", 2),
@@ -186,12 +183,6 @@ const FAILURES: [(&str, i32); 78] = [
     ("courier remove plant", 1),
     ("courier import DIR/nothing", 1),
     ("courier import DIR/there", 1),
-    // The former names of `export` and `import`.
-    ("courier pack plant DIR/nothing", 1),
-    ("courier pack plant DIR --key-file DIR/nothing", 1),
-    ("courier pack plant DIR --part-bytes 9", 2),
-    ("courier take DIR/nothing", 1),
-    ("courier take DIR/there", 1),
     ("demo --loudly", 2),
     ("init --members 3 --dir DIR", 2),
     ("inspect backup DIR/there", 1),

@@ -16,8 +16,8 @@ use std::time::{Duration, Instant};
 const VALUE_BYTES: usize = 16 << 10;
 const MEMORY_SAMPLE_INTERVAL: Duration = Duration::from_millis(5);
 
-/// Exports 16, 64 and 256 MiB of random values from one cluster into files (`holm courier pack`),
-/// imports the files into another cluster (`holm courier take`), and prints the time and memory of
+/// Exports 16, 64 and 256 MiB of random values from one cluster with `holm courier export`, imports
+/// the files into another cluster with `holm courier import`, and prints the time and memory of
 /// each step.
 pub(crate) fn run(executables: &Executables, directory: &Path) -> Result<(), Box<dyn Error>> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
@@ -40,8 +40,8 @@ pub(crate) fn run(executables: &Executables, directory: &Path) -> Result<(), Box
 
         let megabytes = || [&source, &target].map(|cluster| cluster.anonymous_bytes() / 1_000_000);
         let before = megabytes();
-        let pack = measure(source.holm("courier pack other").arg(medium.path()))?;
-        let take = measure(target.holm("courier take").arg(medium.path()))?;
+        let pack = measure(source.holm("courier export other").arg(medium.path()))?;
+        let take = measure(target.holm("courier import").arg(medium.path()))?;
         let after = megabytes();
 
         let source = format!("{}, {}", before[0], after[0]);

@@ -72,14 +72,6 @@ pub(super) enum CourierAction {
     Export(export::ExportArgs),
     /// Import the bundles addressed to this cluster from a directory or file
     Import(import::ImportArgs),
-    // `Pack` and `Take` are commands rather than clap aliases, so that their usage lines keep their
-    // names.
-    /// Former name of `export`
-    #[command(hide = true)]
-    Pack(export::ExportArgs),
-    /// Former name of `import`
-    #[command(hide = true)]
-    Take(import::ImportArgs),
     /// List the requests to a remote cluster, with their keys and outcomes
     Requests(requests::RequestsArgs),
     /// Print the response to a remote request; fails if the request is pending or was refused
@@ -143,12 +135,8 @@ pub(super) async fn run(client_args: &ClientArgs, action: &CourierAction) -> Res
             send_request(client_args, &ClientRequest::idempotent(Method::DELETE, path, "")).await?;
             print(format!("courier {name} was removed\n").as_bytes())
         }
-        CourierAction::Export(args) | CourierAction::Pack(args) => {
-            export::run(client_args, args).await
-        }
-        CourierAction::Import(args) | CourierAction::Take(args) => {
-            import::run(client_args, args).await
-        }
+        CourierAction::Export(args) => export::run(client_args, args).await,
+        CourierAction::Import(args) => import::run(client_args, args).await,
         CourierAction::Requests(args) => requests::list(client_args, args).await,
         CourierAction::Answer { name, request } => {
             requests::answer(client_args, name, *request).await
@@ -172,8 +160,7 @@ async fn fetch_couriers(client_args: &ClientArgs) -> Result<Vec<Summary>, Failur
     Ok(list.couriers)
 }
 
-/// Fetches the details of a courier. Returns `None` if the member refuses, as an older version
-/// does.
+/// Fetches the details of a courier. Returns `None` if the member refuses.
 async fn fetch_details(
     client_args: &ClientArgs,
     name: &str,

@@ -4,8 +4,6 @@
 #[cfg(unix)]
 mod channel;
 #[cfg(unix)]
-mod compat;
-#[cfg(unix)]
 pub(super) mod helper;
 #[cfg(unix)]
 mod holder;

@@ -65,8 +65,10 @@ fn courier_token_exchanges_bundles() {
     }
     client(&plant, "admin", "kv put status/pump ok").ok();
     let medium = tempfile::tempdir().unwrap();
-    client(&plant, "limited", "courier pack other --whole --key-file key").arg(medium.path()).ok();
-    client(&office, "limited", "courier take --key-file key").arg(medium.path()).ok();
+    client(&plant, "limited", "courier export other --whole --key-file key")
+        .arg(medium.path())
+        .ok();
+    client(&office, "limited", "courier import --key-file key").arg(medium.path()).ok();
     let get = "kv get status/pump --of other";
     assert_eq!(client(&office, "admin", get).ok(), "ok");
     assert_eq!(client(&office, "limited", get).run().code, 1);

@@ -10,7 +10,6 @@ use super::{
 use crate::client::ClientRequest;
 use crate::commands::client::{Download, send_request};
 use crate::commands::{ClientArgs, Failure, print, print_error};
-use crate::compat::errors::is_unknown_from_error;
 use crate::interrupt::until_interrupted;
 use crate::progress::Spinner;
 use bytes::BytesMut;
@@ -69,14 +68,7 @@ pub(super) async fn run(client_args: &ClientArgs, args: &ExportArgs) -> Result<(
         let details = fetch_details(client_args, &args.name).await?;
         let earlier = find_own_bundles(args, key_pair.public());
 
-        let from = format!("&from={}", key_pair.public());
-        let written = match write_bundle(client_args, args, &key_pair, &from).await {
-            // An older member rejects the parameter `from`, which only records this cluster's key.
-            Err(failure) if is_unknown_from_error(&failure.message) => {
-                write_bundle(client_args, args, &key_pair, "").await?
-            }
-            result => result?,
-        };
+        let written = write_bundle(client_args, args, &key_pair).await?;
 
         // Over a one-way link, no confirmation ever arrives. So after a full export, tell this
         // cluster to start later bundles at this bundle's revision.
@@ -169,16 +161,15 @@ fn clear_obsolete(
 }
 
 /// Streams a bundle (the data for an air-gapped remote cluster) from a member into encrypted files.
-/// Starts again if the download is interrupted. `parameters` is appended to the query string.
+/// Starts again if the download is interrupted.
 async fn write_bundle(
     client_args: &ClientArgs,
     args: &ExportArgs,
     key_pair: &KeyPair,
-    parameters: &str,
 ) -> Result<WrittenBundle, Failure> {
     let mut directory = Directory(args.folder.clone());
-    let path = format!("{}/bundle?whole={}{parameters}", courier_path(&args.name), args.whole);
-    let request = ClientRequest::get(path);
+    let query = format!("whole={}&from={}", args.whole, key_pair.public());
+    let request = ClientRequest::get(format!("{}/bundle?{query}", courier_path(&args.name)));
     let progress = Spinner::for_transfer(format!("exporting for {}", args.name));
     let mut download = Download::new(client_args, &request)?;
 

@@ -7,10 +7,8 @@ use super::{
     KeyArgs, fetch_couriers, format_age, format_prefixes, format_time_ahead, pluralize,
     postcard_request,
 };
-use crate::client::ClientRequest;
 use crate::commands::client::{NOT_HOLM_ERROR, check_status};
 use crate::commands::{ClientArgs, Failure, print, print_error};
-use crate::compat::errors::is_trailing_bytes_error;
 use crate::progress::Spinner;
 use holm_runtime::courier::{
     Bundle, BundleError, Directory, DirectoryTree, History, ImportStatus, Label, Manifest, Medium,
@@ -248,30 +246,19 @@ impl Importer<'_> {
         history: Option<History>,
     ) -> Result<ImportStatus, ImportError> {
         const PATH: &str = "/v1/bundles/pieces";
-        let send = async |request: ClientRequest| {
-            let response = self.client_args.send(&request).await;
-            response.map_err(|failure| ImportError::NoResponse(failure.message))
-        };
 
         // The member admits or rejects a bundle at its first chunk, so only that one needs
         // `--force`.
         let checks = ImportChecks { history, force: self.args.force && chunk.number == 0 };
-        let plain_request = postcard_request(PATH, &chunk);
-        let with_checks =
-            (checks != ImportChecks::default()).then(|| postcard_request(PATH, &(&chunk, checks)));
+        let request = if checks == ImportChecks::default() {
+            postcard_request(PATH, &chunk)
+        } else {
+            postcard_request(PATH, &(&chunk, checks))
+        };
         drop(chunk);
 
-        let response = match with_checks {
-            Some(request) => match send(request).await? {
-                // An older member rejects the appended checks as trailing bytes, so resend the
-                // chunk without them.
-                response if is_trailing_bytes_error(response.status, &response.body) => {
-                    send(plain_request).await?
-                }
-                response => response,
-            },
-            None => send(plain_request).await?,
-        };
+        let response = self.client_args.send(&request).await;
+        let response = response.map_err(|failure| ImportError::NoResponse(failure.message))?;
 
         let body = response.json::<Value>().unwrap_or_default();
         let response = check_status(response).map_err(|text| ImportError::Rejected(body, text))?;

@@ -2,7 +2,7 @@
 //! command.
 
 use super::holder::now;
-use super::{EXIT_NOT_STARTED, compat, watchdog};
+use super::{EXIT_NOT_STARTED, watchdog};
 use crate::commands::Failure;
 use crate::processes::Process;
 use rustix::process::{self, Pid};
@@ -27,8 +27,6 @@ pub(in crate::commands) enum Helper {
     },
     /// Becomes the user's command
     Launch(Launch),
-    #[command(flatten)]
-    Released(compat::Helper),
 }
 
 impl Helper {
@@ -36,7 +34,6 @@ impl Helper {
         match self {
             Self::Supervise { socket, launch } => watchdog::run(socket, launch),
             Self::Launch(launch) => launch.run(),
-            Self::Released(helper) => helper.run(),
         }
     }
 }
@@ -100,7 +97,7 @@ pub(super) fn command(name: &str) -> Command {
 }
 
 /// Covers `holm lock` and its watchdog being killed together.
-pub(super) fn die_with_parent(parent: u32) -> Result<(), Failure> {
+fn die_with_parent(parent: u32) -> Result<(), Failure> {
     #[cfg(target_os = "linux")]
     process::set_parent_process_death_signal(Some(process::Signal::KILL))?;
 
@@ -116,7 +113,7 @@ pub(super) fn check_parent(parent: u32) -> Result<(), Failure> {
 }
 
 /// Replaces this process with `command`. Returns only on failure.
-pub(super) fn execute(command: &[OsString]) -> Failure {
+fn execute(command: &[OsString]) -> Failure {
     let error = Command::new(&command[0]).args(&command[1..]).exec();
 
     let is_missing = error.kind() == io::ErrorKind::NotFound;
