@@ -14,7 +14,6 @@ mod retry;
 mod tests;
 mod tls_hint;
 
-pub use crate::compat::client::*;
 pub use endpoint::Endpoint;
 pub use holm_runtime::handle::remote::failover::Mode;
 pub use remote::Remote;

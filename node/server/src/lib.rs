@@ -5,7 +5,6 @@
 
 pub mod admin;
 pub mod client;
-mod compat;
 mod connections;
 pub mod encoding;
 pub mod file;

@@ -8,7 +8,6 @@
 mod names;
 mod slots;
 
-pub use crate::compat::NAMES;
 pub(crate) use names::HttpLimit;
 pub(crate) use slots::{LongPollPermit, Slot, Slots};
 
