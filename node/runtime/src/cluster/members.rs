@@ -1,7 +1,5 @@
 //! Cluster membership, and changes to it while the cluster is running.
 
-pub use crate::compat::members::*;
-
 use crate::cluster::error::Error;
 use crate::cluster::member_info::{MemberInfo, MemberInfoError, MemberKind};
 use crate::cluster::topology;

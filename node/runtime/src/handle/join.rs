@@ -10,7 +10,6 @@ pub(super) mod access;
 mod directory;
 pub(crate) mod server;
 
-pub use crate::compat::join::*;
 pub use directory::JoinOptions;
 
 use crate::StateMachine;
