@@ -34,7 +34,6 @@ mod read;
 mod tests;
 mod write;
 
-pub use crate::compat::courier::*;
 pub use crate::courier_state::chunk::{
     Chunk, Delivery, KeyChange, Manifest, NewOrigin, Origin, Receipt,
 };

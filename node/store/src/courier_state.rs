@@ -14,7 +14,7 @@ mod queue;
 mod served;
 mod size;
 
-use crate::compat::couriers::Format;
+use crate::legacy::Format;
 use activity::{Activity, Event};
 use chunk::{Delivery, Manifest, Origin};
 use error::CourierError;
@@ -331,8 +331,7 @@ impl<V: Payload, Q: Payload, A: Payload> Couriers<V, Q, A> {
         let format = step.format();
         let reply = self.dispatch(step, host)?;
 
-        // `Extended` marks a command that Holm 0.1.1 cannot decode, so no member runs that release
-        // any more. From now on, the state can include the ids of served requests (`details`).
+        // From the first extended command on, the state includes the ids of served requests.
         if format == Format::Extended {
             self.served.details.get_or_insert_default();
         }
@@ -477,15 +476,13 @@ impl<V: Payload, Q: Payload, A: Payload> Couriers<V, Q, A> {
         })
     }
 
-    /// Returns `Released` while the state must stay compatible with Holm 0.1.1, and `Extended` once
-    /// a newer command has been applied. The first such command creates `served.details`.
+    /// Returns `Extended` once such a command has been applied, which creates `served.details`.
     const fn format(&self) -> Format {
         if self.served.details.is_some() { Format::Extended } else { Format::Released }
     }
 
     /// Adds a courier, or replaces the policy of an existing courier and aborts its import in
     /// progress. `nonce` is the random number for a new `Origin`, the id of the exported history.
-    /// If `format` is `Released`, the effect must be the same as on a member that runs Holm 0.1.1.
     fn add(
         &mut self,
         name: String,
@@ -547,7 +544,7 @@ impl<V: Payload, Q: Payload, A: Payload> Courier<V, Q, A> {
     }
 
     /// Makes the next bundle a full one if the change to `policy` requires that. `nonce` is a new
-    /// random number. If `format` is `Released`, the rules of Holm 0.1.1 apply.
+    /// random number.
     fn prepare_for_policy(&mut self, policy: &Policy, nonce: u64, format: Format) {
         // If the exported prefixes (`gives`) or the direction change, a bundle with only the latest
         // changes cannot bring the remote cluster's copy up to date. A new nonce starts a new
@@ -730,8 +727,8 @@ struct Common<V, Q, A> {
 }
 
 impl<V: Payload, Q: Payload, A: Payload> From<Couriers<V, Q, A>> for StoredCouriers<V, Q, A> {
-    /// Chooses the snapshot format: `First`, which Holm 0.1.1 can read, until a newer command has
-    /// created `served.details`. `Second` appends the newer fields.
+    /// Chooses the snapshot format: `First`, until an extended command has created
+    /// `served.details`. `Second` appends the newer fields.
     fn from(Couriers { by_name, served, changes, .. }: Couriers<V, Q, A>) -> Self {
         let common = Common { by_name, served: served.highest, changes };
         let Some(details) = served.details else { return Self::First(common) };

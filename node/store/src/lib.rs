@@ -5,9 +5,9 @@
 //! This crate is internal. Depend on `holm`, which re-exports the public API.
 #![forbid(unsafe_code)]
 
-mod compat;
 pub mod courier;
 pub mod courier_state;
+mod legacy;
 pub mod store;
 
 // The `bug!` macro expects the mutations at `crate::mutation`.

@@ -11,7 +11,7 @@ use holm_transport::PublicKey;
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
-/// Empty in the released [`Format`](crate::compat::couriers::Format).
+/// Empty in the released [`Format`](crate::legacy::Format).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(bound = "Q: Payload")]
 pub(super) struct Activity<Q> {

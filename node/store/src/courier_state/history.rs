@@ -4,6 +4,8 @@
 //! rollback loses the latest checkpoints, and later checkpoints reuse those numbers with different
 //! ids. Therefore one equal checkpoint proves that two histories are identical up to that point.
 
+mod encoding;
+
 use super::chunk::Origin;
 use super::error::CourierError;
 use super::limits::{CHECKPOINTS_KEPT, CHECKPOINTS_SENT_MIN};
@@ -93,7 +95,7 @@ impl Queue<u64> {
 }
 
 /// The checkpoints of the local cluster and its remote cluster, which reveal a rollback of either
-/// cluster. Empty in the released [`Format`](crate::compat::couriers::Format).
+/// cluster. Empty in the released [`Format`](crate::legacy::Format).
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Lineage {
     /// The ids of the local cluster's checkpoints.

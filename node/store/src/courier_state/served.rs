@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 pub(super) struct Served {
     /// For each origin, the highest number among its served requests.
     pub(super) highest: Tree<Origin, u64>,
-    /// `None` while the state must stay compatible with Holm 0.1.1.
+    /// `None` in the released [`Format`](crate::legacy::Format).
     pub(super) details: Option<Details>,
 }
 

@@ -7,8 +7,6 @@
 //! therefore equals the store at one revision, provided that no page was read from an older state
 //! than the previous page.
 
-pub use crate::compat::page::*;
-
 use super::{Key, Store, Versioned};
 use bytes::Bytes;
 use holm_raft_core::bug;

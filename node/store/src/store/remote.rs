@@ -3,8 +3,6 @@
 //!
 //! In the log, a [`Step`] is an extension command like [`Change`], and starts with the byte 4.
 
-pub use crate::compat::remote::*;
-
 use super::{Change, Changed, Key, Put, Reply, Store, Versioned};
 use crate::courier_state;
 use crate::courier_state::error::CourierError;

@@ -1,5 +1,5 @@
 //! The snapshot format of a [`Store`]. Three base fields are followed by a versioned trailer, which
-//! is optional for [compatibility](crate::compat).
+//! a snapshot of Holm 0.1.0 lacks.
 //!
 //! ```text
 //! │ counters │ keys │ revision │ version u8 │ Trailer │ couriers (v2+) │ extension u8 (v3+) │

@@ -1,10 +1,11 @@
-//! Couriers in the formats of Holm 0.1.1, which has no checkpoints, request ids or histories.
+//! The encoding of a [`History`] in a bundle: a version byte followed by postcard, spread over the
+//! request numbers of empty replies. Each number has 7 bytes of data and the `MARKER`.
 //!
-//! That release rejects unknown chunk types, but ignores replies to requests that it never made. A
-//! [`History`] is therefore encoded as a version byte followed by postcard, and travels in the
-//! request numbers of such replies: 7 bytes of data and the `MARKER` in each.
+//! The remote cluster may run any release. One that predates histories rejects an unknown type of
+//! chunk, but ignores replies to requests that it never made.
 
-use crate::courier::{CHUNK_BYTES_MAX, History, Step};
+use super::History;
+use crate::courier_state::limits::CHUNK_BYTES_MAX;
 
 const VERSION: u8 = 1;
 /// The most significant byte of a request number that carries history data. No real request has
@@ -13,44 +14,8 @@ const MARKER: u8 = 0x80;
 /// The bytes of history data in one request number: all except the marker.
 const DATA_BYTES: usize = size_of::<u64>() - 1;
 
-/// Whether a member that runs Holm 0.1.1 may be applying the same steps.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Format {
-    /// Such a member may exist, so each step must have the same effect as in that release.
-    Released,
-    /// A step that the release cannot decode has been committed.
-    Extended,
-}
-
-impl<V, Q, A> Step<V, Q, A> {
-    /// Converts the step to its equivalent in version 0.1.1. Steps without such an equivalent are
-    /// returned unchanged.
-    #[doc(hidden)]
-    pub fn downgraded(self) -> Self {
-        match self {
-            Self::RequestWithId { name, epoch, request, .. } => {
-                Self::Request { name, epoch, request }
-            }
-            Self::TakeChecked { epoch, delivery, .. } => Self::Take { epoch, delivery },
-            other => other,
-        }
-    }
-
-    /// Returns `Released` if Holm 0.1.1 can decode this command, and `Extended` otherwise.
-    pub(crate) const fn format(&self) -> Format {
-        match self {
-            Self::RequestWithId { .. }
-            | Self::Checkpoint { .. }
-            | Self::TakeChecked { .. }
-            | Self::ReplaceKey { .. } => Format::Extended,
-            _ => Format::Released,
-        }
-    }
-}
-
 impl History {
-    /// Encodes the history in the request numbers of empty replies. Holm 0.1.1 ignores replies to
-    /// requests that it never made, so it can still import the bundle.
+    /// Encodes the history in the request numbers of empty replies.
     pub(crate) fn encode<A>(&self) -> Vec<(u64, Option<A>)> {
         let bytes = postcard::to_extend(self, vec![VERSION]).expect("integers are serializable");
         let fake_reply = |chunk: &[u8]| {
