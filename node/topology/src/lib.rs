@@ -3,11 +3,10 @@
 //! This crate is internal. Depend on `holm`, which re-exports the public API.
 #![forbid(unsafe_code)]
 
-mod compat;
 pub mod reach;
 pub mod topology;
 
 /// The maximum weight of a member.
 pub const WEIGHT_MAX: u16 = 1_000;
-/// The weight that stands for a witness. Versions 0.1.0 and 0.1.1 reject it.
+/// The weight that stands for a witness.
 pub const WITNESS_WEIGHT: u16 = u16::MAX;
