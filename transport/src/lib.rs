@@ -32,7 +32,6 @@
 #[cfg(madsim)]
 extern crate madsim_tokio as tokio;
 
-mod compat;
 mod config;
 mod epoch;
 #[cfg(any(test, feature = "fuzzing"))]
@@ -61,7 +60,6 @@ mod transport;
 mod wake_filter;
 mod wire;
 
-pub use compat::*;
 pub use config::{Config, Dial, Error, Limits, Peer, Relaying, Security, Timing};
 pub use epoch::{Epoch, EpochMismatch};
 #[cfg(any(test, feature = "fuzzing"))]

@@ -8,6 +8,7 @@ use crate::link::queue::Payload;
 use crate::non_member::{NonMemberRequest, PENDING_REQUESTS_MAX};
 use crate::path::{Adaptation, PathEstimate};
 use crate::peer::{PeerHandle, lock};
+use crate::relay::record::long_lived_start_id;
 use crate::secure::primitives::SecureRng;
 use crate::shared::Shared;
 use crate::status::{DropReason, Neighbours, PeerStatus, RefusalReason};
@@ -101,7 +102,7 @@ impl Transport {
         let mut random = SecureRng::new(config.seed.into());
         let mut start_id = [0; size_of::<u64>()];
         random.fill(&mut start_id);
-        let start_id = crate::compat::long_lived_start_id(u64::from_le_bytes(start_id));
+        let start_id = long_lived_start_id(u64::from_le_bytes(start_id));
         probe::emit(|| Probe::TransportStarted { boot: start_id });
 
         // Move the listener and the peers out of the configuration, because `Shared::new` ignores

@@ -26,6 +26,10 @@ const VERSION: u8 = 1;
 const HEADER_BYTES: usize = 40;
 /// The encoded size of one neighbour.
 const NODE_BYTES: usize = size_of::<u64>();
+/// The upper 24 bits of the start id of a member that supports long-lived records. The start id is
+/// the only field that every version forwards without interpreting it.
+const LONG_LIVED_TAG: u64 = 0x68_6f_6c;
+const TAG_SHIFT: u32 = 40;
 
 /// The kind of records that a process supports.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -34,6 +38,19 @@ pub(crate) enum Lifetime {
     Short,
     /// A record expires early only if its publisher is disconnected.
     Long,
+}
+
+impl Lifetime {
+    /// Returns the longest lifetime that all processes with these start ids support.
+    pub(crate) fn supported_by(start_ids: impl IntoIterator<Item = u64>) -> Self {
+        let is_tagged = |start_id| start_id >> TAG_SHIFT == LONG_LIVED_TAG;
+        if start_ids.into_iter().all(is_tagged) { Self::Long } else { Self::Short }
+    }
+}
+
+/// Returns a start id that has the lower bits of `random`, and announces long-lived records.
+pub(crate) const fn long_lived_start_id(random: u64) -> u64 {
+    (LONG_LIVED_TAG << TAG_SHIFT) | (random & ((1 << TAG_SHIFT) - 1))
 }
 
 /// A link-state advertisement: one member's list of its live direct links.

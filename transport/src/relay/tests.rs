@@ -1,10 +1,10 @@
 //! Routing tables that exchange records over unreliable links. Once the links are stable, every
 //! member must have the shortest routes.
 
-use crate::compat::long_lived_start_id;
 use crate::config::{Limits, Relaying};
 use crate::fuzz::check_records;
 use crate::relay::quota::RelayQuotas;
+use crate::relay::record::long_lived_start_id;
 use crate::relay::record::{Age, LinkStateRecord};
 use crate::relay::table::{AGE_MAX, PUBLISH_INTERVAL_MIN, REFRESH_INTERVAL, RoutingTable, Update};
 use crate::status::DropReason;

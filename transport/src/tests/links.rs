@@ -361,15 +361,6 @@ async fn other_process_at_new_address_takes_over() {
 }
 
 #[tokio::test(start_paused = true)]
-#[allow(deprecated, reason = "tests the released behaviour")]
-async fn released_method_closes_connection_on_new_address() {
-    let (mut dialler, acceptor, _) = linked().await;
-    let (_listener, address) = bind_port().await;
-    dialler.transport.know(vec![dialled_peer(2, &address)]).expect("valid peers");
-    dialler.expect_down(acceptor.me).await;
-}
-
-#[tokio::test(start_paused = true)]
 async fn removed_peer_goes_down_and_can_return() {
     let (mut acceptor, address) = listening().await;
     let mut dialler = Endpoint::start(config(member(1), None, vec![dialled_peer(2, &address)]));
