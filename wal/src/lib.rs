@@ -100,7 +100,6 @@
 // WebAssembly has no file system, so it gets only the disks in memory.
 #![cfg_attr(target_family = "wasm", allow(dead_code, unused_imports))]
 
-mod compat;
 mod disk;
 mod error;
 #[cfg(any(test, feature = "fuzzing"))]
@@ -117,7 +116,6 @@ mod shared;
 mod snapshot;
 
 pub use bytes::Bytes;
-pub use compat::*;
 #[doc(hidden)]
 pub use disk::intercept::intercept_jobs;
 #[cfg(not(target_family = "wasm"))]

@@ -2,7 +2,7 @@
 //!
 //! - The *sync point*: the position up to which the log was durable after its last sync. Without
 //!   it, a log whose end was lost to corruption would look intact, or like a log with a torn tail.
-//!   It is optional for [compatibility](crate::compat).
+//!   A file of Holm 0.1.1 lacks it.
 //! - The last entry known to be committed, for a [`CommitHint`](crate::CommitHint).
 //!
 //! The file is written without fsync, so it survives a process crash. After a power failure the

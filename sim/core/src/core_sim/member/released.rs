@@ -20,7 +20,10 @@ pub(super) fn start(
         raft.exchange_promises(*recorded_millis);
     }
     if let Some(commit_hint) = commit_hint {
-        commit_hint.recall(&mut raft);
+        for last in commit_hint.committed_entries() {
+            raft.recall_commit(*last);
+        }
+        raft.recall_loss(commit_hint.lost());
     }
     raft
 }
