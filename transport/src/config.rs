@@ -231,14 +231,14 @@ pub enum Error {
     #[error("links are insecure and use no secrets; start with encrypted links to use secrets")]
     Insecure,
     /// A limit or a timeout is out of range.
-    #[error("{name} is {value}; {mend}")]
+    #[error("{name} is {value}; {hint}")]
     Bound {
         /// The field's name.
         name: &'static str,
         /// The field's value, with its unit.
         value: String,
         /// A hint that states the allowed values.
-        mend: &'static str,
+        hint: &'static str,
     },
 }
 
@@ -383,7 +383,7 @@ impl Limits {
 
         for (name, value, bounds, hint) in rows {
             if !bounds.contains(&value) {
-                return Err(Error::Bound { name, value: value.to_string(), mend: hint });
+                return Err(Error::Bound { name, value: value.to_string(), hint });
             }
         }
 
@@ -419,7 +419,7 @@ impl Timing {
                 } else {
                     "use more than keepalive_interval"
                 };
-                return Err(Error::Bound { name, value: format!("{value:?}"), mend: hint });
+                return Err(Error::Bound { name, value: format!("{value:?}"), hint });
             }
         }
 

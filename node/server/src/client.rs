@@ -86,9 +86,7 @@ pub struct ErrorBody {
     pub error: String,
     /// A description of the problem.
     pub detail: String,
-    /// The advice on how to fix the error. It is read from the legacy JSON field `mend`, which
-    /// members of all versions send.
-    #[serde(rename = "mend")]
+    /// The advice on how to fix the error.
     pub hint: String,
 }
 

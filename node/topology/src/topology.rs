@@ -361,7 +361,7 @@ pub struct FileError {
     /// A description of the problem.
     pub problem: String,
     /// A hint that describes the fix. Empty if `problem` already includes the fix.
-    pub mend: String,
+    pub hint: String,
 }
 
 /// Prints the message, because `unwrap` and a `?` in `main` show this form.
@@ -379,7 +379,7 @@ impl FileError {
         problem: impl Into<String>,
         hint: impl Into<String>,
     ) -> Self {
-        Self { file: None, line: None, key: key.into(), problem: problem.into(), mend: hint.into() }
+        Self { file: None, line: None, key: key.into(), problem: problem.into(), hint: hint.into() }
     }
 
     /// Converts an error of the TOML parser, and locates its line and key in the parsed `text`.
@@ -395,12 +395,10 @@ impl FileError {
         file_error.line = Some(preceding_text.matches('\n').count() + 1);
         let line = text[line_start..].lines().next().unwrap_or("");
 
-        // `mend` is the error's hint. The characters are a non-breaking space and typographic
-        // quotes.
+        // The characters are a non-breaking space and typographic quotes.
         if line.contains(['\u{a0}', '\u{201c}', '\u{201d}', '\u{201e}', '\u{2018}', '\u{2019}']) {
-            file_error.mend = "write plain spaces and straight quotes (\"), not those of a text \
-                          processor"
-                .to_owned();
+            let hint = "write plain spaces and straight quotes (\"), not those of a text processor";
+            file_error.hint = hint.to_owned();
         }
 
         if let Some((key, _)) = line.split_once('=') {
@@ -417,8 +415,7 @@ impl FileError {
 }
 
 impl fmt::Display for FileError {
-    /// Writes `file:line: key: problem; hint`, and omits the parts that are absent. The field
-    /// `mend` holds the hint.
+    /// Writes `file:line: key: problem; hint`, and omits the parts that are absent.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if let Some(file) = &self.file {
             write!(f, "{}", file.display())?;
@@ -434,7 +431,7 @@ impl fmt::Display for FileError {
             write!(f, "{}: ", self.key)?;
         }
         write!(f, "{}", self.problem)?;
-        if self.mend.is_empty() { Ok(()) } else { write!(f, "; {}", self.mend) }
+        if self.hint.is_empty() { Ok(()) } else { write!(f, "; {}", self.hint) }
     }
 }
 

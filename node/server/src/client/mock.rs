@@ -29,7 +29,7 @@ pub enum Reaction {
 }
 
 /// The body of a member's responses.
-pub const BODY: &str = r#"{"error":"e","detail":"d","mend":"m"}"#;
+pub const BODY: &str = r#"{"error":"e","detail":"d","hint":"m"}"#;
 
 /// A server that follows a script of reactions, repeats the last one, and records the requests.
 pub struct MockServer {

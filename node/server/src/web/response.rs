@@ -38,7 +38,7 @@ pub(crate) struct Problem {
     error: &'static str,
     detail: String,
     hint: Box<str>,
-    /// A copy of `hint`, under the name that clients of older versions read.
+    /// A copy of `hint`, under the name that the clients of 0.1.6 require.
     #[serde(rename = "mend")]
     legacy_hint: Box<str>,
     /// The limit that was reached, if any.
@@ -356,7 +356,7 @@ pub fn json_response(status: StatusCode, body: &impl serde::Serialize) -> Respon
         }
         Err(error) => {
             let hint = "report this as a bug in Holm";
-            // `mend` is the name under which clients of older versions read the hint.
+            // `mend` is the name under which the clients of 0.1.6 read the hint.
             let detail = json!({ "error": "not encoded", "detail": error.to_string(),
                 "hint": hint, "mend": hint });
             (StatusCode::INTERNAL_SERVER_ERROR, detail.to_string()).into_response()

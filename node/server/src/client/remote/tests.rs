@@ -117,7 +117,7 @@ async fn refusal_after_lost_response_is_unknown() {
         let requests = Arc::new(AtomicUsize::new(0));
         let counter = Arc::clone(&requests);
         server.replace(Router::new().fallback(move |_: Bytes| {
-            let refusal = format!(r#"{{"error":"{code}","detail":"","mend":""}}"#);
+            let refusal = format!(r#"{{"error":"{code}","detail":"","hint":""}}"#);
             std::future::ready(match counter.fetch_add(1, Relaxed) {
                 0 => StatusCode::SERVICE_UNAVAILABLE.into_response(),
                 _ => (status, refusal).into_response(),
