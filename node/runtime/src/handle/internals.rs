@@ -10,12 +10,11 @@ use crate::cluster::members::{Attempt, Change, ChangeOptions, MembershipError};
 use crate::compat::records::{PutOutcome, RecordKey};
 use crate::config::environment::Clock;
 use crate::config::metrics::Distribution;
-use crate::handle::member::deadline::Deadline;
 use crate::handle::read::Consistency;
 use crate::handle::{Handle, Node, check_size};
 use crate::health::disk_space::DiskSpace;
 use crate::state::capacity::MemberLimits;
-use crate::state::envelope::{Body, Dedup, IdempotencyKey};
+use crate::state::envelope::IdempotencyKey;
 use crate::state::replica;
 use crate::state::system::{Command, SharedState};
 use bytes::Bytes;
@@ -80,21 +79,6 @@ impl Handle {
     pub fn idempotency_key(&self, bytes: Bytes, command: &[u8]) -> Result<IdempotencyKey, Error> {
         check_key(&bytes)?;
         Ok(replica::idempotency_key(bytes, command, self.settings.retention_ms))
-    }
-
-    /// Records a caller's idempotency key as used, with a no-op command.
-    ///
-    /// # Errors
-    /// [`Error::KeyReused`] if the key was used for another command, or as for
-    /// [`propose`](Node::propose).
-    pub async fn reserve_idempotency_key(&self, key: Bytes) -> Result<(), Error> {
-        // `AdvanceClock` serves as the no-op command that carries the key.
-        let bytes = Command::AdvanceClock.encode();
-        let dedup = Dedup::Keyed(replica::system_idempotency_key(key, &bytes, self.retention_ms()));
-
-        let deadline = Deadline::new(self.default_timeout());
-        self.propose_with_retries(Body::System(bytes), dedup, &deadline).await?;
-        Ok(())
     }
 
     /// Lets the election timer expire, and returns whether a campaign has begun.

@@ -3,8 +3,7 @@
 //! leadership transfer.
 //!
 //! For such an operation, the cluster stores a record of the first attempt and of its response, for
-//! the retention time of idempotency keys. The records reuse the replicated format of single-use
-//! tickets, so that members of older Holm versions can apply them.
+//! the retention time of idempotency keys.
 
 use super::IDEMPOTENCY_KEY_BYTES_MAX;
 use crate::http::headers::{CommonHeaders, Header};
@@ -23,8 +22,6 @@ use serde_json::Value;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct IdempotencyKey {
     bare: Bytes,
-    /// The key including its quotes, if the client sent it quoted.
-    quoted: Option<Bytes>,
 }
 
 impl IdempotencyKey {
@@ -35,10 +32,7 @@ impl IdempotencyKey {
         let Some(value) = values.next() else { return Ok(None) };
 
         let raw = value.as_bytes();
-        let (bare, quoted) = match unquote(raw) {
-            Some(bare) => (bare.into(), Some(Bytes::copy_from_slice(raw))),
-            None => (Bytes::copy_from_slice(raw), None),
-        };
+        let bare = unquote(raw).map_or_else(|| Bytes::copy_from_slice(raw), Bytes::from);
 
         let is_valid = (1..=IDEMPOTENCY_KEY_BYTES_MAX).contains(&bare.len())
             && bare.iter().all(u8::is_ascii_graphic);
@@ -50,7 +44,7 @@ impl IdempotencyKey {
                 ),
             ));
         }
-        Ok(Some(Self { bare, quoted }))
+        Ok(Some(Self { bare }))
     }
 
     /// Returns the key without quotes.
@@ -58,10 +52,9 @@ impl IdempotencyKey {
         self.bare
     }
 
-    /// Returns the spellings under which the cluster may have recorded the key: unquoted and, if
-    /// sent that way, quoted.
-    pub(super) fn spellings(&self) -> impl Iterator<Item = &Bytes> {
-        [Some(&self.bare), self.quoted.as_ref()].into_iter().flatten()
+    /// Like [`into_bare`](Self::into_bare), without consuming the key.
+    pub(super) const fn bare(&self) -> &Bytes {
+        &self.bare
     }
 
     /// Returns a 64-bit hash of the idempotency key. The hash identifies the client that requests a
@@ -69,44 +62,6 @@ impl IdempotencyKey {
     pub(super) fn claimant_id(&self) -> u64 {
         let hash = digest::hash_parts(&[b"holm claimant", &self.bare]);
         u64::from_le_bytes(*hash.first_chunk().expect("a hash is longer"))
-    }
-
-    /// Returns the spelling of the idempotency key, quoted or bare, under which to propose the
-    /// command.
-    ///
-    /// This version strips the quotes from a key, but older Holm versions keep them. During a
-    /// rolling upgrade, one request could thus be applied once under each spelling. To prevent
-    /// that, the quoted spelling is first reserved with a no-op command:
-    ///
-    /// - If the reservation succeeds, no older member can apply the request, and the bare key is
-    ///   used.
-    /// - If an older member has already used the quoted key, this request is a retry, and the
-    ///   quoted key is used.
-    pub(super) async fn resolve(&self, node: &Handle) -> Result<Bytes, Problem> {
-        // With its quotes, a key may exceed the length limit. No member accepts that spelling, so
-        // it needs no reservation.
-        let quoted = self.quoted.as_ref().filter(|key| key.len() <= IDEMPOTENCY_KEY_BYTES_MAX);
-        let Some(quoted) = quoted else { return Ok(self.bare.clone()) };
-
-        match Box::pin(node.reserve_idempotency_key(quoted.clone())).await {
-            Ok(()) => Ok(self.bare.clone()),
-            Err(Error::KeyReused) => Ok(quoted.clone()),
-            // Only the reservation was proposed, so the command itself has certainly not been
-            // applied.
-            Err(error) => Err(Problem::from_read_error(&error)),
-        }
-    }
-}
-
-/// Returns the idempotency key under which to propose a request's command, or `None` if the request
-/// has no key.
-pub(super) async fn resolve_key(
-    node: &Handle,
-    key: Option<&IdempotencyKey>,
-) -> Result<Option<Bytes>, Problem> {
-    match key {
-        Some(key) => key.resolve(node).await.map(Some),
-        None => Ok(None),
     }
 }
 

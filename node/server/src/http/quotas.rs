@@ -17,7 +17,6 @@ use axum::extract::Request;
 use axum::http::HeaderValue;
 use axum::http::header::RETRY_AFTER;
 use axum::response::{IntoResponse, Response};
-use holm_runtime::state::retries::RetryCache;
 use holm_runtime::store::Changed;
 use holm_state::digest::digest;
 use std::collections::BTreeMap;
@@ -218,7 +217,7 @@ impl KeyedRequest {
     fn try_charge(&self, app: &App) -> Option<&'static str> {
         let node = &app.node;
         let retries = node.system().retries();
-        if is_known(&self.key, &retries) {
+        if retries.contains_key(self.key.bare()) {
             return None;
         }
 
@@ -267,8 +266,8 @@ impl Reservation {
         let client =
             caller.map_or(OTHER_CLIENTS, |caller| ClientId::from_request(app, caller, headers));
         let system = app.node.system();
-        let Some(key) = key.filter(|key| !expect.is_empty() && !is_known(key, &system.retries()))
-        else {
+        let is_new = |key: &IdempotencyKey| !system.retries().contains_key(key.bare());
+        let Some(key) = key.filter(|key| !expect.is_empty() && is_new(key)) else {
             // No conflict is possible, or the reply is not stored again, so nothing is reserved.
             return Ok(Self { client, bytes: 0 });
         };
@@ -322,7 +321,7 @@ async fn reject_unless_retry(app: &App, key: &IdempotencyKey, detail: &str) -> O
     }
 
     let retries = node.system().retries();
-    if is_known(key, &retries) {
+    if retries.contains_key(key.bare()) {
         return None;
     }
 
@@ -332,11 +331,6 @@ async fn reject_unless_retry(app: &App, key: &IdempotencyKey, detail: &str) -> O
     let mut response = Problem::unavailable(detail, hint).into_response();
     response.headers_mut().insert(RETRY_AFTER, HeaderValue::from(seconds));
     Some(response)
-}
-
-/// Returns whether the cluster's idempotency table has `key`, with or without its quotes.
-fn is_known(key: &IdempotencyKey, retries: &RetryCache) -> bool {
-    key.spellings().any(|name| retries.contains_key(name))
 }
 
 #[cfg(test)]

@@ -40,6 +40,13 @@ async fn open() -> Node<Store> {
     Cluster::start(1).await.take(1)
 }
 
+/// Uses up an idempotency key, with a command that changes nothing and that no test sends.
+async fn use_key(node: &Node<Store>, key: &'static str) {
+    let options = ProposeOptions { key: Some(key.into()), timeout: None };
+    let command = Command::Delete { key: "never written".into(), expect: None };
+    node.propose_with(command, options).await.expect("the key is unused");
+}
+
 fn use_small_segments(config: &mut Config) {
     (config.segment_bytes, config.command_bytes_max) = (64 << 10, 8 << 10);
 }

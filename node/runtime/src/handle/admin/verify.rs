@@ -7,7 +7,11 @@
 use super::maintenance::{Request, explain};
 use crate::StateMachine;
 use crate::cluster::error::Error;
+use crate::handle::member::deadline::Deadline;
 use crate::handle::{Handle, Node};
+use crate::state::envelope::{Body, Dedup};
+use crate::state::replica::system_idempotency_key;
+use crate::state::system::Command;
 use crate::state::views::Views;
 use bytes::Bytes;
 use holm_raft_core::bug;
@@ -169,9 +173,13 @@ impl Handle {
 
     /// Commits a no-op entry whose idempotency key contains the marker.
     async fn commit_marker(&self, marker: u64) -> Result<(), Error> {
-        match self.reserve_idempotency_key(marker_key(marker)).await {
+        let command = Command::AdvanceClock.encode();
+        let key = system_idempotency_key(marker_key(marker), &command, self.retention_ms());
+
+        let deadline = Deadline::new(self.default_timeout());
+        match self.propose_with_retries(Body::System(command), Dedup::Keyed(key), &deadline).await {
             // A rejected key marks its entry too.
-            Ok(()) | Err(Error::KeysFull { .. }) => Ok(()),
+            Ok(_) | Err(Error::KeysFull { .. }) => Ok(()),
             Err(error) => Err(error),
         }
     }

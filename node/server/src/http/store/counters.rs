@@ -1,7 +1,7 @@
 //! The handlers of `/v1/counters` and `/v1/counters/{name}`.
 
 use crate::http::headers::CommonHeaders;
-use crate::http::idempotency::{IdempotencyKey, resolve_key};
+use crate::http::idempotency::IdempotencyKey;
 use crate::http::input::{BodyInput, PathInput, Query};
 use crate::http::{App, NAME_BYTES_MAX, conditions, input};
 use crate::web::access::Grant;
@@ -35,7 +35,7 @@ pub(crate) async fn add(
     let name = input::path_name(path, NAME_BYTES_MAX)?;
     let query = Query::parse(query.as_deref(), &["add", "timeout_ms"])?;
     let by = query.add()?;
-    let options = write_options(&app, &query, &headers, body).await?;
+    let options = write_options(&query, &headers, body)?;
 
     let applied = app.store().propose_with(Command::Add { name, by }, options).await;
     let applied = applied.map_err(|error| Problem::from_write_error(&error))?;
@@ -67,7 +67,7 @@ pub(crate) async fn delete(
 ) -> Result<Response, Problem> {
     let name = input::path_name(path, NAME_BYTES_MAX)?;
     let query = Query::parse(query.as_deref(), &["timeout_ms"])?;
-    let options = write_options(&app, &query, &headers, body).await?;
+    let options = write_options(&query, &headers, body)?;
     deletion_response(app.store().delete_counter(&name, options).await)
 }
 
@@ -87,13 +87,12 @@ pub(crate) async fn delete_prefix(
     }
     grant.check_name(prefix)?;
 
-    let options = write_options(&app, &query, &headers, body).await?;
+    let options = write_options(&query, &headers, body)?;
     deletion_response(app.store().delete_counters(prefix, options).await)
 }
 
 /// Returns the options of a write, which may have neither a body nor conditional headers.
-async fn write_options(
-    app: &App,
+fn write_options(
     query: &Query,
     headers: &CommonHeaders,
     body: BodyInput,
@@ -103,8 +102,7 @@ async fn write_options(
     conditions::reject_conditional_headers(headers)?;
     input::require_empty_body(body)?;
 
-    let key = resolve_key(&app.node_with_timeout(timeout), key.as_ref()).await?;
-    Ok(ProposeOptions { key, timeout })
+    Ok(ProposeOptions { key: key.map(IdempotencyKey::into_bare), timeout })
 }
 
 fn deletion_response(result: Result<Applied<impl Into<u64>>, Error>) -> Result<Response, Problem> {

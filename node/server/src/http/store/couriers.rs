@@ -12,7 +12,7 @@ pub mod requests;
 use super::counters::unexpected_reply;
 use crate::encoding::from_json;
 use crate::http::headers::CommonHeaders;
-use crate::http::idempotency::{IdempotencyKey, resolve_key};
+use crate::http::idempotency::IdempotencyKey;
 use crate::http::input::{BodyInput, PathInput, Query};
 use crate::http::{App, NAME_BYTES_MAX, conditions, input};
 use crate::web::access::Grant;
@@ -177,7 +177,7 @@ async fn propose(
     command: &remote::Step,
     key: Option<IdempotencyKey>,
 ) -> Result<Applied<StepReply>, Problem> {
-    let key = resolve_key(node.handle(), key.as_ref()).await?;
+    let key = key.map(IdempotencyKey::into_bare);
     let applied = node.courier(command, ProposeOptions { key, timeout: None }).await;
     let Applied { reply, index } = applied.map_err(|error| Problem::from_write_error(&error))?;
     Ok(Applied { reply: reply?, index })

@@ -5,7 +5,7 @@ use super::couriers;
 use super::couriers::details::missing_key;
 use crate::http::conditions::Conditions;
 use crate::http::headers::{CommonHeaders, Header};
-use crate::http::idempotency::{IdempotencyKey, resolve_key};
+use crate::http::idempotency::IdempotencyKey;
 use crate::http::input::{BodyInput, PathInput, Query};
 use crate::http::{App, KEY_BYTES_MAX, input};
 use crate::web::response::{
@@ -18,7 +18,7 @@ use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use holm_runtime::Applied;
 use holm_runtime::cluster::error::Error;
-use holm_runtime::handle::{Node, NodeInternals, ProposeOptions};
+use holm_runtime::handle::{Node, ProposeOptions};
 use holm_runtime::rendezvous::{ClaimError, Fence};
 use holm_runtime::store::remote::{Request, Write};
 use holm_runtime::store::{Command, Put, Renewal, RenewalReply, Reply, Store, Transaction};
@@ -226,7 +226,7 @@ impl WriteOptions {
     ) -> Result<Applied<Reply>, Problem> {
         let started = Instant::now();
         let node = app.store_with_timeout(self.timeout);
-        let key = resolve_key(node.handle(), self.key.as_ref()).await?;
+        let key = self.key.clone().map(IdempotencyKey::into_bare);
 
         let initial_revision = self.conditions.initial_revision(self.expect);
         let mut expect =

@@ -5,7 +5,7 @@ use super::couriers;
 use super::keys::WriteResponse;
 use crate::encoding::from_json;
 use crate::http::headers::CommonHeaders;
-use crate::http::idempotency::{IdempotencyKey, resolve_key};
+use crate::http::idempotency::IdempotencyKey;
 use crate::http::input::{BodyInput, Query, TTL_MS_MAX};
 use crate::http::quotas::Reservation;
 use crate::http::{App, ClientInfo, KEY_BYTES_MAX, conditions, input};
@@ -16,7 +16,7 @@ use axum::extract::{Extension, RawQuery, State};
 use axum::response::{IntoResponse, Response};
 use base64ct::{Base64, Encoding};
 use bytes::Bytes;
-use holm_runtime::handle::{NodeInternals, ProposeOptions};
+use holm_runtime::handle::ProposeOptions;
 use holm_runtime::store::remote::Request;
 use holm_runtime::store::{Change, Changed, Put, Store, Transaction};
 use serde::de::value::MapAccessDeserializer;
@@ -145,7 +145,7 @@ async fn submit(
     };
 
     let node = app.store_with_timeout(timeout);
-    let key = resolve_key(node.handle(), key.as_ref()).await?;
+    let key = key.map(IdempotencyKey::into_bare);
     let applied = node.transact(&transaction, fence, ProposeOptions { key, timeout }).await;
     let applied = applied.map_err(|error| Problem::from_write_error(&error))?;
 

@@ -114,22 +114,36 @@ async fn conditional_write_retry_applies_once() {
     }
 }
 
+/// Adds 1 to a counter under an idempotency key, and returns the new value and the log index.
+async fn add_with_key(router: &Dispatcher, key: &str) -> (i64, u64) {
+    let request = Request::builder().method("POST").uri("/v1/counters/n");
+    let request = request.header(IDEMPOTENCY_HEADER, key).body(Body::empty());
+    let body = send_request(router, request.expect("sound")).await.json();
+    (body["value"].as_i64().expect("a value"), body["index"].as_u64().expect("an index"))
+}
+
 #[tokio::test(start_paused = true)]
 async fn quoted_and_bare_key_deduplicate() {
+    let router = leader_api().await;
+    for key in ["a", "\"a\"", "a", "\"a\""] {
+        assert_eq!(add_with_key(&router, key).await.0, 1, "{key}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn quoted_key_costs_one_entry() {
+    let router = leader_api().await;
+    let (_, first_index) = add_with_key(&router, "a").await;
+    assert_eq!(add_with_key(&router, "\"b\"").await, (2, first_index + 1));
+}
+
+/// Holm 0.1.6 used up the quoted spelling with a no-op, and then proposed under the bare key.
+#[tokio::test(start_paused = true)]
+async fn retry_of_quoted_key_from_0_1_6_applies_once() {
     let node = open().await;
     let router = Dispatcher::new(Arc::default(), node.clone());
-    let add = async |key: &str| {
-        let request = Request::builder().method("POST").uri("/v1/counters/n");
-        let request = request.header(IDEMPOTENCY_HEADER, key).body(Body::empty());
-        send_request(&router, request.expect("sound")).await.json()["value"].clone()
-    };
-    for key in ["a", "\"a\"", "a", "\"a\""] {
-        assert_eq!(add(key).await, 1, "{key}");
-    }
-    // Simulate an older member, which treated the quotes as part of the key.
-    let options = ProposeOptions { key: Some("\"b\"".into()), timeout: None };
-    let command = Command::Add { name: "n".into(), by: 1 };
-    node.propose_with(command, options).await.expect("applied");
-    assert_eq!(add("\"b\"").await, 2);
-    assert_eq!(add("\"c\"").await, 3);
+    use_key(&node, "\"a\"").await;
+    add_with_key(&router, "a").await;
+
+    assert_eq!(add_with_key(&router, "\"a\"").await.0, 1);
 }

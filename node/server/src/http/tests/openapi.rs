@@ -117,7 +117,7 @@ struct Nodes {
 impl Nodes {
     async fn open() -> Self {
         let leader = session_keys::with_secret().await;
-        leader.handle().reserve_idempotency_key(REUSED.into()).await.expect("unused");
+        use_key(&leader, REUSED).await;
         leader
             .handle()
             .put_record_if_absent(&[b"begun", REUSED.as_bytes()], b"another request")
