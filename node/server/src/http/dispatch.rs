@@ -10,13 +10,13 @@ use super::{App, ClientInfo, Gate, VALUE_BYTES_MAX, build_router, history, may_l
 use crate::http::headers::Header;
 use crate::member_thread::run_on;
 use crate::routing::{FORWARDED_BY, Location, Options, Points, SERVED_BY};
-use crate::web::access::{ForwardedClient, Role};
+use crate::web::access::ForwardedClient;
 use crate::web::response::Problem;
 use axum::Router;
 use axum::body::HttpBody;
 use axum::extract::{Extension, Path, RawQuery, Request, State};
 use axum::http::Method;
-use axum::http::header::{AUTHORIZATION, HOST};
+use axum::http::header::HOST;
 use axum::middleware::{self, Next};
 use axum::response::{IntoResponse, Response};
 use holm_runtime::handle::Node;
@@ -83,17 +83,13 @@ impl FastRoute {
     }
 }
 
-/// Middleware that assigns an access role to a request forwarded by a member of an older Holm
-/// version, which does not pass on the client's role. A request with a token gets the read role,
-/// because the token's role is unknown. A request without a token comes from a member without
-/// authentication, and gets the admin role.
-pub(super) async fn assign_legacy_role(mut request: Request, next: Next) -> Response {
+/// Middleware that refuses a forwarded request which comes without the client's permissions.
+pub(super) async fn require_forwarded_client(request: Request, next: Next) -> Response {
     let is_forwarded = request.headers().contains_key(FORWARDED_BY);
     if is_forwarded && request.extensions().get::<ForwardedClient>().is_none() {
-        let has_token = request.headers().contains_key(AUTHORIZATION);
-        let role = if has_token { Role::Read } else { Role::Admin };
-        let connection = ForwardedClient::UNKNOWN_CONNECTION;
-        request.extensions_mut().insert(ForwardedClient { grant: role.into(), connection });
+        let detail = "the forwarding member has not passed on the client's permissions";
+        return Problem::forbidden(detail, "send the request directly to this member")
+            .into_response();
     }
     next.run(request).await
 }
@@ -120,7 +116,7 @@ impl Dispatcher {
     pub(crate) async fn with_forwarding(mut self, node: Node<Store>, options: Options) -> Self {
         // Requests forwarded to this member also go through the router, including its access
         // checks.
-        let router = self.router.clone().layer(middleware::from_fn(assign_legacy_role));
+        let router = self.router.clone().layer(middleware::from_fn(require_forwarded_client));
         self.forwarder = Some(Points::new(node, options, router).await);
         self
     }

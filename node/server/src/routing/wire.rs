@@ -17,7 +17,7 @@ const VERSION: u8 = 1;
 const RESTRICTED_VERSION: u8 = 2;
 /// The header in which the forwarding member passes the client's verified role and connection id
 /// ([`ForwardedClient`]). Clients cannot forge the header, because members drop a client's `proxy-`
-/// headers when forwarding. Older members treat the header as an ordinary header.
+/// headers when forwarding.
 const CLIENT_HEADER: &str = "proxy-holm-vouched";
 
 /// A request that one member forwards to another.

@@ -3,6 +3,7 @@
 //! Tests of the `Host` and `Origin` checks, and of the client's role in forwarded requests.
 
 use super::*;
+use crate::http::dispatch::require_forwarded_client;
 use crate::limits::Limits;
 use crate::member_thread::MemberThread;
 use crate::routing::FORWARDED_BY;
@@ -211,8 +212,7 @@ async fn request_needs_one_valid_host() {
 #[tokio::test(start_paused = true)]
 async fn forwarded_role_applies_without_tokens() {
     let router = loopback_api(Tokens::default()).await.app().clone();
-    let router =
-        build_router(router).layer(middleware::from_fn(crate::http::dispatch::assign_legacy_role));
+    let router = build_router(router).layer(middleware::from_fn(require_forwarded_client));
     let write = async |role: Option<Role>, tokens: &[&str]| {
         let mut request = Request::builder().method("PUT").uri("/v1/kv/k");
         for token in tokens {
@@ -229,9 +229,9 @@ async fn forwarded_role_applies_without_tokens() {
     };
     assert_eq!(write(Some(Role::Read), &["Bearer x"]).await, 403);
     assert_eq!(write(Some(Role::Write), &["Bearer x"]).await, 200);
-    // Older members send no client information.
+    // Without a role, the request is refused.
     assert_eq!(write(None, &["Bearer x"]).await, 403);
-    assert_eq!(write(None, &[]).await, 200);
+    assert_eq!(write(None, &[]).await, 403);
 }
 
 #[tokio::test(start_paused = true)]
