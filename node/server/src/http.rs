@@ -34,7 +34,6 @@ use axum::middleware::{self, Next};
 use axum::response::Response;
 use axum::routing::MethodRouter;
 pub use cluster::members::{MemberList, MembersAndLinks};
-pub use cluster::monitoring::COLLECTOR_FIELDS;
 pub(crate) use cluster::monitoring::StartupRoutes;
 pub(crate) use dispatch::Dispatcher;
 pub(crate) use gate::ClientInfo;

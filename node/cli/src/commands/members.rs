@@ -199,7 +199,6 @@ pub(super) async fn run(client_args: &ClientArgs, action: &MembersAction) -> Res
         }
         MembersAction::Invite { id, learner, witness, ttl, output } => {
             let node = id.map_or(String::new(), |id| format!("&node={id}"));
-            // Older members reject these parameters, so they are sent only if needed.
             let learner = if *learner { "&learner=true" } else { "" };
             let witness = if *witness { "&witness=true" } else { "" };
             let path = format!("/v1/members/invite?ttl_s={ttl}{node}{learner}{witness}");

@@ -91,7 +91,7 @@ pub(super) async fn run(client_args: &ClientArgs, args: &StatusArgs) -> Result<(
     Ok(())
 }
 
-/// Probes each endpoint once. Unlike `/health/probe`, `OPTIONS /` also exists in version 0.1.2.
+/// Probes each endpoint once.
 async fn check_ready(client_args: &ClientArgs) -> Result<(), Failure> {
     let client = client_args.client()?;
     let request = ClientRequest { method: Method::OPTIONS, ..ClientRequest::get("/") };

@@ -62,7 +62,7 @@ async fn fetch(args: &TopologyArgs) -> Result<(Vec<Member>, Option<Vec<Link>>), 
         relay,
         weight,
     };
-    Ok((list.members.members.into_iter().map(entry).collect(), links))
+    Ok((list.members.members.into_iter().map(entry).collect(), Some(links)))
 }
 
 /// Returns whether `members` are of the cluster that `topology` describes. Names don't tell,

@@ -18,8 +18,7 @@ pub(crate) const COMMANDS_PATH: &str = "/v1/commands";
 pub(crate) const QUERIES_PATH: &str = "/v1/queries";
 pub(crate) const PATHS: [&str; 3] = [SESSIONS_PATH, COMMANDS_PATH, QUERIES_PATH];
 
-/// The state version for which a body in postcard and its response are encoded. It is no parameter,
-/// because members before 0.1.5 would refuse that.
+/// The state version for which a body in postcard and its response are encoded.
 pub(crate) const STATE_VERSION_HEADER: &str = "holm-state-version";
 
 pub(crate) const SESSION_EXPIRED: &str = "session expired";

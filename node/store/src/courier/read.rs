@@ -256,7 +256,7 @@ impl<'a> Bundle<'a> {
         F: Future<Output = Result<ImportStatus, E>>,
     {
         // Verify the whole bundle first, so that a corrupt one changes nothing. The same pass
-        // collects the history, which is encoded as replies for compatibility with Holm 0.1.1.
+        // collects the history, which is encoded as replies.
         let mut history_bytes = Vec::new();
         self.check::<V, Q, A>(key_pair, |chunk| {
             if let Chunk::Answers(replies) = chunk {

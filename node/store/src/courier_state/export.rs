@@ -132,8 +132,7 @@ impl<K: Ord + Borrow<str>, V: Payload, Q: Payload, A: Payload> Contents<K, V, Q,
             value: value.map(Cow::into_owned),
         });
 
-        // The data for rollback detection travels as replies to requests that were never made,
-        // because Holm 0.1.1 ignores those, but rejects an unknown type of chunk.
+        // The data for rollback detection travels as replies to requests that were never made.
         let history = self.history.iter().flat_map(History::encode);
         let history = batches(history, self.chunk_bytes.max(HISTORY_CHUNK_BYTES_MIN));
 

@@ -482,8 +482,8 @@ impl<V: Payload, Q: Payload, A: Payload> Courier<V, Q, A> {
         bug!(CourierSkipsLastResponse => _ = replies.pop());
         let completed_before = self.open_requests.dropped();
 
-        // A member with Holm 0.1.1 may be applying an import without rollback checks too. That
-        // release keeps no answered requests, and all members must reach the same state.
+        // An import without rollback checks may be from a log of Holm 0.1.1, which kept no answered
+        // requests. The log must replay to the same state.
         let strip_values = strip_values.filter(|_| self.verification.is_some());
 
         for (number, reply) in replies {

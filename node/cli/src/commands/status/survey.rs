@@ -9,10 +9,9 @@ use crate::commands::{ClientArgs, Failure};
 use futures_util::future::join_all;
 use holm_runtime::cluster::members::Members;
 use holm_runtime::health::diagnosis::{Survey, authority};
-use holm_runtime::health::error_cause::MemberCause;
 use holm_runtime::health::report::{ClusterReport, MemberReport};
-use holm_runtime::health::status::{Role, Status};
-use holm_server::http::{COLLECTOR_FIELDS, TIMEOUT_MS_MAX};
+use holm_runtime::health::status::Role;
+use holm_server::http::TIMEOUT_MS_MAX;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
@@ -39,7 +38,7 @@ pub(super) enum Pace {
     Thorough,
 }
 
-/// Fills a [`Survey`] through the HTTP API of any release.
+/// Fills a [`Survey`] through the HTTP API.
 pub(super) struct Surveyor<'a> {
     client_args: &'a ClientArgs,
     pace: Pace,
@@ -70,7 +69,7 @@ impl<'a> Surveyor<'a> {
                 .clone()
                 .and_then(|body| serde_json::from_value(body).map_err(|_| NOT_A_STATUS.into()));
             self.responses.push(match &report {
-                Ok(_) => json!({ "endpoint": name, "status": response.ok().map(with_causes) }),
+                Ok(_) => json!({ "endpoint": name, "status": response.ok() }),
                 Err(error) => json!({ "endpoint": name, "error": error }),
             });
             self.survey.endpoints.push((name, report));
@@ -83,8 +82,8 @@ impl<'a> Surveyor<'a> {
 
     /// Requests the reports of all members from the first endpoint that responds.
     pub(super) async fn ask_cluster(&mut self) -> Result<(), Failure> {
-        let mut body = fetch_json(self.client_args, &ClientRequest::get(CLUSTER_PATH)).await?;
-        self.survey.cluster = parse_cluster(&mut body).ok_or(NOT_A_STATUS)?;
+        let body: Value = fetch_json(self.client_args, &ClientRequest::get(CLUSTER_PATH)).await?;
+        self.survey.cluster = parse_cluster(&body).ok_or(NOT_A_STATUS)?;
         self.responses = list_members(&body, &self.survey.cluster);
         Ok(())
     }
@@ -135,7 +134,7 @@ impl<'a> Surveyor<'a> {
 
     async fn fetch_cluster(&self, source: Option<&Endpoint>) -> Option<ClusterReport> {
         let mut cluster =
-            parse_cluster(&mut get_from(self.client_args, source, &self.cluster_path()).await?)?;
+            parse_cluster(&get_from(self.client_args, source, &self.cluster_path()).await?)?;
 
         // An older collector drops the fields that it does not know, but an endpoint has sent them.
         for report in cluster.members.iter_mut().filter_map(|member| member.report.as_mut()) {
@@ -182,14 +181,6 @@ impl<'a> Surveyor<'a> {
 
 /// Completes a member's collected `report` with the one that came from its endpoint.
 fn fill_gaps(report: &mut MemberReport, direct: &MemberReport) {
-    // Version 0.1.4 added these fields together.
-    if report.writes.is_none() {
-        report.writes = direct.writes;
-        report.access.clone_from(&direct.access);
-        report.certificates.clone_from(&direct.certificates);
-        report.clusters.clone_from(&direct.clusters);
-    }
-
     report.disk_space = report.disk_space.or(direct.disk_space);
     if report.deliveries.is_empty() {
         report.deliveries.clone_from(&direct.deliveries);
@@ -202,19 +193,10 @@ fn fill_gaps(report: &mut MemberReport, direct: &MemberReport) {
     }
 }
 
-/// Parses the response to `GET /v1/cluster`. Versions up to 0.1.4 have a part of the collector's
-/// report only at the top level, so that part is copied first.
-pub(super) fn parse_cluster(body: &mut Value) -> Option<ClusterReport> {
-    let is_collector =
-        |member: &Value| member["node"] == body["asked"] && member["status"].is_object();
-    if let Some(position) = body["members"].as_array()?.iter().position(is_collector) {
-        for name in COLLECTOR_FIELDS {
-            if let Some(value) = body.get(name).cloned() {
-                body["members"][position]["status"][name] = value;
-            }
-        }
-    }
-    ClusterReport::deserialize(&*body).ok()
+/// Parses the response to `GET /v1/cluster`. Returns `None` for the JSON of another server.
+pub(super) fn parse_cluster(body: &Value) -> Option<ClusterReport> {
+    body["members"].as_array()?;
+    ClusterReport::deserialize(body).ok()
 }
 
 /// Converts `body`, from which `cluster` was parsed, to one object for each member.
@@ -223,7 +205,7 @@ pub(super) fn list_members(body: &Value, cluster: &ClusterReport) -> Vec<Value> 
     for (position, member) in cluster.members.iter().enumerate() {
         let mut view = json!({ "member": member.node });
         if member.report.is_some() {
-            view["status"] = with_causes(body["members"][position]["status"].clone());
+            view["status"] = body["members"][position]["status"].clone();
             if let Some(witness) = body.get("witness") {
                 view["status"]["witness"] = witness.clone();
             }
@@ -239,16 +221,6 @@ pub(super) fn list_members(body: &Value, cluster: &ClusterReport) -> Vec<Value> 
         views.push(view);
     }
     views
-}
-
-/// Adds the causes of the errors to a report of version 0.1.3 or older.
-fn with_causes(mut report: Value) -> Value {
-    if report.get("error_causes").is_none()
-        && let Ok(status) = Status::deserialize(&report)
-    {
-        report["error_causes"] = json!(MemberCause::infer_all(&status));
-    }
-    report
 }
 
 /// Requests a JSON document from `source`, or else from the first endpoint that responds.

@@ -184,17 +184,15 @@ fn wrapping_keeps_words_and_commands() {
 }
 
 #[test]
-fn response_of_older_collector_is_completed() {
+fn each_responding_member_lists_the_witness() {
     let witness = json!({ "node": 3, "state": "standby", "redundant": true });
     let members = json!([{ "node": 1, "status": status(1, 3) }, { "node": 2, "error": "gone" }]);
-    let mut body = json!({ "asked": 1, "members": members, "witness": witness });
+    let body = json!({ "asked": 1, "members": members, "witness": witness });
 
-    let cluster = parse_cluster(&mut body).expect("valid");
-    assert_eq!(json!(cluster.member(1).expect("it has responded").witness), witness);
+    let cluster = parse_cluster(&body).expect("valid");
 
     let mut one = json!(status(1, 3));
     one["witness"] = witness;
-    one["error_causes"] = json!([]);
     let expected = [json!({ "member": 1, "status": one }), json!({ "member": 2, "error": "gone" })];
     assert_eq!(list_members(&body, &cluster), expected);
 }

@@ -40,14 +40,14 @@ pub struct MemberList {
     pub fault_tolerance: Option<FaultTolerance>,
 }
 
-/// The same response, with the fields that were added after the release of [`MemberList`].
+/// The whole response: the [`MemberList`] that `holm members list` prints, and the links.
 #[derive(Serialize, Deserialize)]
 pub struct MembersAndLinks {
     /// The other fields.
     #[serde(flatten)]
     pub list: MemberList,
-    /// The dialing rules of the responding member, or `None` if it is older than 0.1.5.
-    pub links: Option<Vec<Link>>,
+    /// The dialing rules of the responding member.
+    pub links: Vec<Link>,
 }
 
 /// The JSON body of a membership change.
@@ -112,10 +112,7 @@ pub(crate) async fn list(
     let witness = app.node.witness();
     let fault_tolerance = app.node.fault_tolerance();
     let list = MemberList { members, witness, fault_tolerance };
-    Ok(json_response(
-        StatusCode::OK,
-        &MembersAndLinks { list, links: Some(app.node.links.clone()) },
-    ))
+    Ok(json_response(StatusCode::OK, &MembersAndLinks { list, links: app.node.links.clone() }))
 }
 
 /// Handles `POST /v1/members`: applies one membership change. With an idempotency key, a retry

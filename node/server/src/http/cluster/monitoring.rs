@@ -39,7 +39,7 @@ const PARAMS: &[&str] = &["timeout_ms"];
 const READY_TIMEOUT: Duration = Duration::from_secs(1);
 const READY_ROUND_TRIPS: u32 = 6;
 /// The parts of its own report that a member repeats at the top level of `/v1/cluster`.
-pub const COLLECTOR_FIELDS: [&str; 4] = ["store", "timeouts", "witness", "fault_tolerance"];
+const COLLECTOR_FIELDS: [&str; 4] = ["store", "timeouts", "witness", "fault_tolerance"];
 /// The maximum time that `/metrics` waits to read the state machine.
 const STATE_READ_TIMEOUT: Duration = Duration::from_millis(500);
 
@@ -84,7 +84,7 @@ pub(crate) async fn cluster(
     let report = app.cluster_report(timeout).await;
     let mut body = cluster_body(&report, &app.node.diagnose(&report), &grant);
 
-    // Released clients expect these parts of the collector's report at the top level.
+    // Scripts and the web page read these parts of the collector's report at the top level.
     let own = json!(app.report());
     for name in COLLECTOR_FIELDS {
         if let Some(value) = own.get(name) {

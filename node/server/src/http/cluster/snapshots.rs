@@ -139,7 +139,7 @@ pub(crate) async fn backup(
     Ok(reservation.attach((headers, Body::new(BackupBody(stream))).into_response()))
 }
 
-/// Returns the newest backup format that the client reads. Clients up to 0.1.3 state none.
+/// Returns the newest backup format that the client reads. The header is optional.
 fn newest_accepted_format(headers: &HeaderMap) -> Result<u32, Problem> {
     let Some(value) = headers.get(BACKUP_FORMAT_HEADER) else { return Ok(UNNAMED_VERSION) };
 

@@ -13,13 +13,6 @@ import { isDataStale, POLL_INTERVAL_MS, state } from "./state.js";
 /** The time without a response after which the page marks its data as stale. */
 const STALE_AFTER_MS = 3000;
 
-const NO_DIAGNOSIS = {
-  code: "refused",
-  severity: "persistent",
-  description: "the member that has responded is too old to diagnose the cluster",
-  hint: "reload the page, or run `holm status`",
-};
-
 /** The time at which the member last reported the state of the cluster. */
 let updatedAt = performance.now();
 /** The error of the latest poll, if the poll failed. */
@@ -59,9 +52,8 @@ async function updateCluster() {
       timeouts: cluster.timeouts ?? null,
       witness: cluster.witness ?? null,
       faultTolerance: cluster.fault_tolerance ?? null,
-      // Behind a load balancer, an older member may respond.
-      verdict: cluster.verdict ?? "degraded",
-      problems: cluster.problems ?? [NO_DIAGNOSIS],
+      verdict: cluster.verdict,
+      problems: cluster.problems,
       isStale: false,
     });
     showCluster();

@@ -122,10 +122,9 @@ async fn contents_with_checkpoint(
             // A concurrent export committed its checkpoint first, so `contents` is outdated. Retry.
             Ok(Err(CourierError::ConcurrentPack)) => {}
             Ok(Err(refusal)) => return Err(refusal.into()),
-            // The checkpoint can't be committed: a member may be too old to support the command, or
-            // the disk is full. Export without a checkpoint, as an older version does. Read again,
+            // A full disk must not prevent an export, so do without a checkpoint. Read again,
             // because `contents` already includes the uncommitted checkpoint.
-            Err(Error::OldMember { .. } | Error::DiskFull) => {
+            Err(Error::DiskFull) => {
                 tracing::info!("courier {name}: exporting a bundle without a checkpoint");
                 return read().await;
             }

@@ -31,8 +31,7 @@ pub struct RequestPage {
 pub struct RequestEntry {
     /// The number that the request received when it was queued.
     pub request: u64,
-    /// The state of the request. Absent from the responses of an older version.
-    #[serde(default)]
+    /// The state of the request.
     pub outcome: RequestOutcome,
     /// The keys that the request changes, or `None` if the request is no longer stored.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -46,7 +45,7 @@ pub struct RequestEntry {
 }
 
 /// The state of a request to the remote cluster, as far as this cluster knows.
-#[derive(Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum RequestOutcome {
     /// No response has been imported yet.
@@ -56,7 +55,6 @@ pub enum RequestOutcome {
     /// The remote cluster has rejected the request, for example because of a revision conflict.
     Refused,
     /// The response was lost, or is no longer stored.
-    #[default]
     Unknown,
 }
 
