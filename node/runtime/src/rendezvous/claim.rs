@@ -322,12 +322,6 @@ impl<S: StateMachine> Claim<S> {
         Self { node: node.clone().into_node(), fence, duration_ms, lease }
     }
 
-    /// Returns the same claim, with the request timeout of the handle `node`.
-    #[doc(hidden)]
-    pub fn with_node(&self, node: &Node<S>) -> Self {
-        node.handle.adopt_claim(self)
-    }
-
     /// Returns the claimed key.
     #[must_use]
     pub fn key(&self) -> &Bytes {

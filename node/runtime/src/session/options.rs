@@ -80,8 +80,7 @@ impl SessionOptions {
     }
 
     /// Validates the cookie name, the domain and the durations.
-    #[doc(hidden)]
-    pub fn check(&self) -> Result<(), SessionError> {
+    pub(super) fn check(&self) -> Result<(), SessionError> {
         let is_name_byte = |byte: u8| byte.is_ascii_alphanumeric() || b"-_".contains(&byte);
         if !(1..=NAME_BYTES_MAX).contains(&self.name.len()) || !self.name.bytes().all(is_name_byte)
         {

@@ -187,13 +187,6 @@ impl Write for HashingWriter<'_> {
 impl Backup {
     /// Encodes a backup file from a snapshot's metadata and data. `source` is the member that took
     /// the backup.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn new(cluster: String, source: MemberId, meta: SnapshotMeta, data: &[u8]) -> Self {
-        Self::encode(cluster, None, source, meta, data)
-    }
-
-    /// Like [`new`](Self::new), but may name the state machine.
     pub(crate) fn encode(
         cluster: String,
         machine: Option<MachineName>,
@@ -527,7 +520,7 @@ pub(crate) mod tests {
             configuration: Configuration::new([member]),
             configuration_index: Index(9),
         };
-        Backup::new("harbour".into(), source, meta, b"the state")
+        Backup::encode("harbour".into(), None, source, meta, b"the state")
     }
 
     #[test]

@@ -68,8 +68,7 @@ impl Store {
     }
 
     /// Returns the bytes that encoded commands add to this store, by applying the commands.
-    #[doc(hidden)]
-    pub fn growth<'a>(mut self, commands: impl IntoIterator<Item = &'a [u8]>) -> u64 {
+    pub(super) fn growth<'a>(mut self, commands: impl IntoIterator<Item = &'a [u8]>) -> u64 {
         let bytes_before = self.bytes();
         for command in commands {
             // The reply is irrelevant, and so is the log index that a reply may contain.

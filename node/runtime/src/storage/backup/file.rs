@@ -142,7 +142,7 @@ mod tests {
     fn file_restores_like_bytes_unless_changed() {
         let (source, meta) = (backup().header.source, backup().header.meta);
         let data: Vec<u8> = (0..=250).cycle().take(2 * CHUNK_BYTES + 5).collect();
-        let backup = Backup::new("harbour".into(), source, meta.clone(), &data);
+        let backup = Backup::encode("harbour".into(), None, source, meta.clone(), &data);
         let mut path = tempfile::NamedTempFile::new().unwrap();
         path.write_all(backup.file()).unwrap();
         let file = BackupFile::open(path.path()).unwrap();
