@@ -118,12 +118,16 @@ pub async fn bind(address: &str) -> io::Result<TcpListener> {
 }
 
 async fn resolve(address: &str) -> io::Result<Vec<SocketAddr>> {
-    let addresses = tokio::net::lookup_host(address).await.map_err(|error| match error.kind() {
+    #[cfg(not(madsim))]
+    let addresses = crate::network::lookup::lookup(address).await;
+    #[cfg(madsim)]
+    let addresses = tokio::net::lookup_host(address).await.map(Iterator::collect);
+
+    addresses.map_err(|error| match error.kind() {
         // The address is malformed, so retrying would not help.
         io::ErrorKind::InvalidInput => error,
         _ => io::Error::new(io::ErrorKind::NotFound, error),
-    });
-    Ok(addresses?.collect())
+    })
 }
 
 async fn bind_all_interfaces(port: u16) -> io::Result<TcpListener> {
