@@ -81,6 +81,9 @@ const CASES: &[Case] = &[
     Case::Virtual(cause!(other_cluster_name), &[
         (Unreachable, FIX_REFUSAL, &[Start(3)]),
     ]),
+    Case::Virtual(cause!(other_program), &[
+        (Refused, "run the same program on all data members", &[Start(3)]),
+    ]),
     Case::Virtual(cause!(other_secret), &[(Unreachable, FIX_REFUSAL, &[CopySecrets])]),
     Case::Virtual(cause!(unshared_new_secret), &[(SecretMismatch, SAME_SECRETS, &[CopySecrets])]),
     Case::Virtual(cause!(other_secret_at_endpoint), &[(NoRoute, SAME_SECRETS, &[CopySecrets])]),
@@ -134,7 +137,6 @@ const WITHOUT_CASE: &[(ProblemCode, &str)] = &[
     (CommitStalled, "names no remedy; a failed disk is reported as `quorum_failed`"),
     (DiskSlow, "has the hint of `disk_stalled`, whose remedy lies outside Holm"),
     (StateMachine, "the remedy lies in the application"),
-    (Refused, "the remedy is another build; see `library::upgrades`"),
     (UpgradeHeldBack, "the remedy is a new build of the application; see `library::upgrades`"),
     (DeliveryStalled, "the remedy lies in the application's receiver"),
 ];

@@ -3,7 +3,7 @@
 use super::nodes::{Action, EARLY_KEY, LARGE_KEY, Nodes, put};
 use holm::config::{KeyRing, Secret, Security};
 use holm::store::Store;
-use holm_runtime::testing::{Cluster, Medium, Shape, wait_for_status};
+use holm_runtime::testing::{Cluster, Counter, Medium, Shape, wait_for_status};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -22,7 +22,7 @@ async fn healthy(cluster: Cluster<Store>) -> Nodes {
     cluster[1].transfer(Some(1)).await.unwrap();
 
     let endpoints = cluster.nodes().map(|node| (node.id(), node.clone())).collect();
-    let nodes = Nodes { cluster, endpoints, hidden: None, has_data: true };
+    let nodes = Nodes { cluster, endpoints, hidden: None, other_program: None, has_data: true };
     write_everywhere(&nodes, EARLY_KEY).await;
     nodes
 }
@@ -50,12 +50,19 @@ async fn after(cluster: Cluster<Store>, actions: &[Action]) -> Nodes {
     nodes
 }
 
-pub(super) async fn founder_missing() -> Nodes {
+/// Starts only two of the three founders.
+async fn unformed(cluster: Cluster<Store>, ids: [u64; 2]) -> Nodes {
+    let endpoints = BTreeMap::new();
     let mut nodes =
-        Nodes { cluster: three(), endpoints: BTreeMap::new(), hidden: None, has_data: false };
-    nodes.start(1).await;
-    nodes.start(2).await;
+        Nodes { cluster, endpoints, hidden: None, other_program: None, has_data: false };
+    for id in ids {
+        nodes.start(id).await;
+    }
     nodes
+}
+
+pub(super) async fn founder_missing() -> Nodes {
+    unformed(three(), [1, 2]).await
 }
 
 pub(super) async fn one_stopped() -> Nodes {
@@ -162,6 +169,13 @@ pub(super) async fn other_cluster_name() -> Nodes {
     let misnamed = nodes.cluster.builder(3).disk(holm_runtime::Environment::in_memory().disk);
     let misnamed = misnamed.configure(|config| config.cluster = "other".into());
     nodes.hidden = Some(misnamed.open(Store::default()).await.unwrap());
+    nodes
+}
+
+/// The cluster has a witness and is not formed yet, because otherwise member 3 would stop itself.
+pub(super) async fn other_program() -> Nodes {
+    let mut nodes = unformed(three().with_witness(1), [1, 2]).await;
+    nodes.other_program = Some(nodes.cluster.builder(3).open(Counter::default()).await.unwrap());
     nodes
 }
 

@@ -7,7 +7,7 @@ use holm::members::MemberRole;
 use holm::status::Role;
 use holm::store::{Command, Store};
 use holm_runtime::health::diagnosis::{Survey, authority};
-use holm_runtime::testing::{Cluster, TIMEOUT, key_ring, readmit, wait_until};
+use holm_runtime::testing::{Cluster, Counter, TIMEOUT, key_ring, readmit, wait_until};
 use std::collections::BTreeMap;
 use std::time::{Duration, UNIX_EPOCH};
 use tokio::time::{Instant, sleep};
@@ -44,6 +44,8 @@ pub(super) struct Nodes {
     pub(super) endpoints: BTreeMap<u64, Node<Store>>,
     /// A process on a machine that `holm status` can't ask.
     pub(super) hidden: Option<Node<Store>>,
+    /// Such a process with another state machine.
+    pub(super) other_program: Option<Node<Counter>>,
     /// Whether [`EARLY_KEY`] was written.
     pub(super) has_data: bool,
 }
@@ -135,6 +137,9 @@ impl Nodes {
     pub(super) async fn stop(&mut self, id: u64) {
         let hidden = self.hidden.take_if(|node| node.id() == id);
         for node in self.endpoints.remove(&id).into_iter().chain(hidden) {
+            node.shutdown().await;
+        }
+        if let Some(node) = self.other_program.take_if(|node| node.id() == id) {
             node.shutdown().await;
         }
     }
