@@ -101,12 +101,15 @@ pub(super) fn invalid_identity(
             );
             invalid_file(labels.cert, cert, &problem, &hint)
         }
+
         Error::InvalidCertificate(_) => {
             let problem = "its first certificate is malformed, is not X.509 v3, or has an \
                            unsupported critical extension";
             let hint = "check it with `openssl x509 -text -in FILE`, and issue a new one";
             invalid_file(labels.cert, cert, problem, hint)
         }
+
+        // rustls has no dedicated error for a key that it can't load.
         _ => {
             let problem = "the key is malformed, or of an unsupported type or size";
             let hint = "use ECDSA with P-256 or P-384, Ed25519, or RSA with 2048 to 4096 bits";

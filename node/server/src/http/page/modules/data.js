@@ -31,7 +31,7 @@ const prefixField = find("#prefix", HTMLInputElement);
 let watchController = new AbortController();
 /** The state of the list, in words, and whether the rows are outdated. */
 let status = { text: "", hasFailed: false };
-/** The name in the last row, if the table has no room for all names. */
+/** The name in the last row, if the list is truncated. */
 let lastName = /** @type {string | undefined} */ (undefined);
 /** The number of the user's edits, each of which outdates a list that is too long to watch. */
 let edits = 0;
@@ -54,8 +54,8 @@ export function restartWatch() {
 }
 
 /**
- * Makes a long list show the user's change of a key or counter. If the table has no room for the
- * name, the name becomes the prefix.
+ * Makes a long list show the user's change of a key or counter. If the list is truncated before
+ * the name, the name becomes the prefix.
  * @param {string} name
  */
 export function showEdit(name) {
