@@ -66,7 +66,6 @@ extern crate std;
 // protocol    the Raft of the paper and the thesis; start reading here
 // extensions  Holm's additions, each behind a few calls
 // interface   `start`, `step` and `poll`
-// compat      the names and encodings of earlier releases
 // support     test support, and the hooks of the simulators
 
 /// Defines a method that returns the name of an enum variant, and a constant that lists all names.
@@ -87,7 +86,6 @@ macro_rules! names {
     };
 }
 
-mod compat;
 mod extensions;
 mod interface;
 mod protocol;
@@ -99,7 +97,6 @@ use support::mutation;
 #[cfg(any(test, feature = "fuzzing"))]
 use support::testing;
 
-pub use compat::root::*;
 pub use extensions::{Announcement, PeerLink, Report, Rollback, WitnessStatus};
 pub use interface::input::Input;
 pub use interface::output::Output;

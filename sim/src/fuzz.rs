@@ -4,7 +4,7 @@ use crate::check::script::Script;
 use crate::common::schedule::file::ScheduleFile;
 use crate::experiment::Experiment;
 use crate::protocol::program::fuzz::fuzz_output;
-use crate::{AnySchedule, core_sim, node_sim, view};
+use crate::{AnySchedule, view};
 
 /// Parses `data` as a schedule of each simulator, a schedule with an application's commands, an
 /// experiment, a trace and a program's output. Checks that a schedule is written as a text that
@@ -21,15 +21,6 @@ pub fn fuzz_files(data: &[u8]) -> bool {
     let schedule = AnySchedule::parse(text).inspect(|plan| {
         assert_eq!(AnySchedule::parse(&plan.text()).as_ref(), Ok(plan));
     });
-    let couriers = node_sim::courier_plan::Plan::parse(text).inspect(|plan| {
-        assert_eq!(node_sim::courier_plan::Plan::parse(&plan.text()).as_ref(), Ok(plan));
-    });
-    let core = core_sim::plan::Plan::parse(text).inspect(|plan| {
-        assert_eq!(core_sim::plan::Plan::parse(&plan.text()).as_ref(), Ok(plan));
-    });
-    let node = node_sim::plan::Plan::parse(text).inspect(|plan| {
-        assert_eq!(node_sim::plan::Plan::parse(&plan.text()).as_ref(), Ok(plan));
-    });
     let script = Script::parse(text).inspect(|script| {
         let written = script.text(|_| String::new());
         assert_eq!(Script::parse(&written).map(|copy| copy.text(|_| String::new())), Ok(written));
@@ -42,9 +33,6 @@ pub fn fuzz_files(data: &[u8]) -> bool {
 
     is_response
         || schedule.is_ok()
-        || couriers.is_ok()
-        || core.is_ok()
-        || node.is_ok()
         || script.is_ok()
         || page.is_ok()
         || Experiment::parse(text).is_ok()

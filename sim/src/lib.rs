@@ -35,7 +35,6 @@ extern crate madsim_tokio as tokio;
 
 mod any_schedule;
 mod check;
-mod compat;
 pub mod core_sim;
 mod enumeration;
 #[cfg(feature = "cli")]
@@ -44,6 +43,7 @@ pub mod experiment;
 mod fuzz;
 #[cfg(all(doctest, feature = "cli", not(madsim)))]
 mod guides;
+mod legacy;
 pub mod node_sim;
 pub mod protocol;
 mod restarts;
@@ -51,8 +51,6 @@ mod restarts;
 #[doc(hidden)]
 pub use any_schedule::{AnySchedule, ScheduleHelp};
 pub use check::{Checked, Client, Failed, Sweep, Workload, check, replay};
-#[doc(hidden)]
-pub use compat::root::*;
 #[doc(hidden)]
 pub use enumeration::Enumeration;
 #[cfg(all(feature = "cli", any(test, feature = "fuzzing")))]

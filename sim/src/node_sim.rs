@@ -2,9 +2,8 @@
 //!
 //! A few members run on a topology generated from the seed, connected by an unreliable network.
 //! Each member has its own clock and a disk that loses unsynced writes. Clients read and write
-//! registers while links, relays, processes, disks and clocks fail according to a
-//! [plan](plan::Plan). After the last fault the cluster must recover in bounded time, and no
-//! invariant may be violated at any point.
+//! registers while links, relays, processes, disks and clocks fail according to a plan. After the
+//! last fault the cluster must recover in bounded time, and no invariant may ever be violated.
 //!
 //! An *island* is a group of members with the same dialling rules. The *founders* are the members
 //! of the first configuration, and the *nemesis* injects the faults. Holm's manual has the other
@@ -39,10 +38,6 @@ mod workloads;
 #[cfg(madsim)]
 mod world;
 
-pub use crate::compat::in_node_sim::*;
-#[cfg(madsim)]
-pub use crate::compat::node_sim::runs::{replay, shrink};
-pub use crate::compat::node_sim::{action, courier_plan, plan, text};
 #[cfg(madsim)]
 pub use check::{FailedService, check_node};
 #[cfg(all(madsim, feature = "mutations"))]

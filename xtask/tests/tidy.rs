@@ -50,12 +50,12 @@ const LAYERS: [(&str, &str); 4] = [
     ),
     (
         "sim/src/",
-        "main guides cli fuzz core_sim enumeration any_schedule experiment node_sim restarts check \
-         protocol common",
+        "main guides cli fuzz core_sim enumeration any_schedule experiment legacy node_sim \
+         restarts check protocol common",
     ),
     (
         "sim/core/src/",
-        "main cli mutations report core_sim node_schedule view checkers common trace",
+        "main cli mutations legacy report core_sim node_schedule view checkers common trace",
     ),
     (
         "sim/src/node_sim/",

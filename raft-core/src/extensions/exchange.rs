@@ -59,8 +59,6 @@ const BOUNDS_MAX: usize = 2 * Configuration::MEMBERS_MAX;
 /// A member's state for the exchange of reports.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(crate) struct Exchange {
-    /// False only under the interface of earlier releases.
-    is_on: bool,
     /// Whether a leader's history has contradicted this member's.
     has_diverged: bool,
     /// The first terms that this member has left since its start.
@@ -221,9 +219,6 @@ impl Raft {
         let core = &self.core;
         let from = message.from;
         let body = &message.body;
-        if !core.exchange.is_on {
-            return Ok(());
-        }
 
         // A member with a reverted disk could vote twice, or help to overwrite committed entries.
         if core.is_rolled_back(from) || core.is_rolled_back(message.to) {
@@ -393,7 +388,7 @@ impl Core {
         let is_accepted = self.shares_history_with(leader)
             && (self.exchange.has_followed || !self.awaits_new_peer());
 
-        if is_accepted && self.exchange.is_on {
+        if is_accepted {
             self.exchange.has_followed = true;
         }
         is_accepted
@@ -547,9 +542,8 @@ impl Core {
 }
 
 impl Exchange {
-    /// Enables the detection of reverted disks and of a second history.
-    pub(crate) fn enable_reports(&mut self, stored_history: &[u8]) {
-        self.is_on = true;
+    /// Restores the stored history of leaderships. A corrupt one counts as empty.
+    pub(crate) fn restore_history(&mut self, stored_history: &[u8]) {
         self.history = History::decode(stored_history).unwrap_or_default();
     }
 

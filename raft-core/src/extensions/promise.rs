@@ -2,17 +2,18 @@
 //! heartbeat *promises* not to help elect another leader for a stated time. The leader's lease is
 //! valid only while the promises of a quorum are valid.
 
-use crate::compat::PROMISE_MILLIS_MAX;
 use crate::mutation::bug;
 use crate::protocol::deadline::NO_DEADLINE;
 use crate::protocol::quorum;
 use crate::protocol::raft::{Core, Raft};
 use crate::protocol::reads::{ROUNDS_MAX, SentRound};
-use crate::vocabulary::{Body, Config, MemberId, PERMILLE, PromiseStatus, Round, TICK_MARGIN};
+use crate::vocabulary::{
+    Body, Config, MemberId, PERMILLE, PROMISE_MILLIS_MAX, PromiseStatus, Round, TICK_MARGIN,
+};
 use alloc::collections::{BTreeMap, VecDeque};
 
 /// The promise that this member makes to leaders in its heartbeat responses.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub(crate) struct Promise {
     /// The duration of each promise, in milliseconds of real time.
     millis: u64,
@@ -67,9 +68,9 @@ impl Config {
 }
 
 impl Raft {
-    /// Starts exchanging promises. The member neither votes nor campaigns for the durably
-    /// `recorded_millis`, and promises no longer time until a new record is saved.
-    pub(crate) fn enable_promises(&mut self, recorded_millis: u64) {
+    /// Restores the promise of earlier starts. The member neither votes nor campaigns for the
+    /// durably `recorded_millis`, and promises no longer time until a new record is saved.
+    pub(crate) fn restore_promise(&mut self, recorded_millis: u64) {
         let config = &self.core.config;
         let millis = config.promise_millis().min(recorded_millis);
 
@@ -78,7 +79,7 @@ impl Raft {
 
         // The record must cover both the earlier promises and the new ones.
         let record_millis = config.promise_millis().max(recorded_millis);
-        self.core.promise = Some(Promise { millis, earlier_ticks, record_millis });
+        self.core.promise = Promise { millis, earlier_ticks, record_millis };
     }
 
     /// Returns the real time in milliseconds after a heartbeat during which this member neither
@@ -92,25 +93,24 @@ impl Raft {
     /// not to vote or campaign.
     #[must_use]
     pub fn keeps_earlier_promise(&self) -> bool {
-        self.core.promise.is_some_and(|promise| promise.earlier_ticks > 0)
+        self.core.promise.earlier_ticks > 0
     }
 }
 
 impl Core {
     /// Counts down the ticks for which promises from before the restart forbid voting.
     pub(crate) fn tick_promise(&mut self) {
-        if let Some(promise) = &mut self.promise {
-            // Once the earlier promises expire, the record needs to cover only the new ones.
-            if promise.earlier_ticks == 1 {
-                promise.record_millis = self.config.promise_millis();
-            }
-            promise.earlier_ticks = promise.earlier_ticks.saturating_sub(1);
+        // Once the earlier promises expire, the record needs to cover only the new ones.
+        let promise = &mut self.promise;
+        if promise.earlier_ticks == 1 {
+            promise.record_millis = self.config.promise_millis();
         }
+        promise.earlier_ticks = promise.earlier_ticks.saturating_sub(1);
     }
 
     /// Returns the ticks until the promises from before the restart expire.
     pub(crate) fn promise_deadline(&self) -> u32 {
-        match self.promise.map_or(0, Promise::earlier_ticks) {
+        match self.promise.earlier_ticks {
             0 => NO_DEADLINE,
             ticks => u32::try_from(ticks).unwrap_or(NO_DEADLINE),
         }
@@ -118,17 +118,11 @@ impl Core {
 
     /// Raises the promises to their configured duration, which every issued record covers.
     pub(crate) fn on_promise_recorded(&mut self) {
-        if let Some(promise) = &mut self.promise {
-            promise.millis = self.config.promise_millis();
-        }
+        self.promise.millis = self.config.promise_millis();
     }
 
-    /// Records the start of a heartbeat round, which requests promises if they are enabled.
+    /// Records the start of a heartbeat round, which requests promises.
     pub(crate) fn request_promises(&mut self, number: u64) -> Round {
-        if self.promise.is_none() {
-            return Round { number, promise: PromiseStatus::NotRequested };
-        }
-
         let sent_rounds = &mut self.lease.promises.sent_rounds;
         if sent_rounds.len() == ROUNDS_MAX {
             sent_rounds.pop_front();
@@ -140,17 +134,10 @@ impl Core {
 
     /// Builds the response to a heartbeat, with a promise if the leader has requested one.
     pub(crate) const fn heartbeat_ack(&self, mut round: Round) -> Body {
-        if matches!(round.promise, PromiseStatus::Requested)
-            && let Some(promise) = self.promise
-        {
-            round.promise = PromiseStatus::Given { millis: promise.millis };
+        if matches!(round.promise, PromiseStatus::Requested) {
+            round.promise = PromiseStatus::Given { millis: self.promise.millis };
         }
         Body::HeartbeatAck { round: round.encode() }
-    }
-
-    /// Whether a response refers to a request for promises that this leader never makes.
-    pub(crate) fn is_unsolicited(&self, round: Round) -> bool {
-        self.promise.is_none() && round.promise != PromiseStatus::NotRequested
     }
 
     /// Records, on the leader, the promise in a heartbeat response.
@@ -167,14 +154,11 @@ impl Core {
         *expiry = sent.sent_at.saturating_add(duration_millis).max(*expiry);
     }
 
-    /// Whether a quorum's promises to reject other candidates are still valid at `now`. Always true
-    /// if promises are disabled. The quorum is taken from the current configuration, because
-    /// different voters may elect a leader after a membership change.
+    /// Whether a quorum's promises to reject other candidates are still valid at `now`. The quorum
+    /// is taken from the current configuration, because different voters may elect a leader after a
+    /// membership change.
     pub(crate) fn quorum_has_promised(&self, now: u64) -> bool {
         bug!(LeaseIgnoresPromises => return true);
-        if self.promise.is_none() {
-            return true;
-        }
 
         let configuration = self.configuration();
         let expiry_of = |node| {

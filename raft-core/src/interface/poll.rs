@@ -44,7 +44,7 @@ impl Raft {
 
     fn due_metadata(&self) -> IssuedMetadata {
         IssuedMetadata {
-            promise_millis: self.core.promise.map_or(0, |promise| promise.record_millis()),
+            promise_millis: self.core.promise.record_millis(),
             is_withdrawn: self.core.is_withdrawn(),
         }
     }
@@ -72,7 +72,7 @@ impl Raft {
     }
 
     /// Whether there may be work apart from the metadata and the control messages.
-    pub(crate) fn has_protocol_output(&self) -> bool {
+    fn has_protocol_output(&self) -> bool {
         let leader_has_work = match &self.role {
             Role::Leader(leader) => leader.dirty || leader.reads.needs_round(),
             _ => false,
@@ -84,7 +84,7 @@ impl Raft {
     }
 
     /// Fills all fields of `output` but the metadata and the control messages.
-    pub(crate) fn take_protocol_output(&mut self, output: &mut Output) {
+    fn take_protocol_output(&mut self, output: &mut Output) {
         /// Moves the items of `source` into `target`, and leaves the old buffer of `target` in
         /// `source` for reuse.
         #[inline]

@@ -7,7 +7,7 @@ use crate::protocol::raft::Raft;
 use crate::vocabulary::{Config, ConfigError};
 
 impl Raft {
-    /// Creates a follower from its stored state, with every safety feature enabled.
+    /// Creates a follower from its stored state.
     ///
     /// # Errors
     /// Fails if the settings are invalid.
@@ -33,8 +33,8 @@ impl Raft {
         bug!(StoredAlarmIgnored => metadata.has_diverged = false; metadata.rollback = None);
         let Metadata { promise_millis, history, has_diverged, rollback } = metadata;
 
-        self.enable_promises(promise_millis);
-        self.core.exchange.enable_reports(&history);
+        self.restore_promise(promise_millis);
+        self.core.exchange.restore_history(&history);
         self.core.discard_stale_history();
         self.core.infer_leaderships();
 

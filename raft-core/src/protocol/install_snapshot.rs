@@ -240,7 +240,7 @@ impl SnapshotSender {
             }
             // A report on an older snapshot is normally a delayed message. After a retransmission,
             // the next arm accepts the report, because `current` may be a previous leader's
-            // snapshot (see `compat`).
+            // snapshot.
             Phase::Transfer { snapshot: current, .. }
                 if snapshot.last < current.last && self.window == ChunkWindow::Open =>
             {

@@ -7,8 +7,6 @@ use crate::vocabulary::{Configuration, Index, MemberRole, NodeId};
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
-pub use crate::compat::quorum::*;
-
 /// The number of members up to which [`majority_value`] does not allocate.
 const INLINE_MEMBERS: usize = 8;
 

@@ -103,7 +103,7 @@ pub(crate) struct Core {
     pub(crate) exchange: Exchange,
     pub(crate) peers: Peers,
     pub(crate) preference: Preference,
-    pub(crate) promise: Option<Promise>,
+    pub(crate) promise: Promise,
     pub(crate) repair: Option<Repair>,
     pub(crate) write_pacing: WritePacing,
     pub(crate) timeouts: Timeouts,
@@ -114,7 +114,7 @@ impl Raft {
     /// [`Status`](crate::Status).
     pub const ROLES: &[&str] = Role::NAMES;
 
-    /// Creates a follower from its log, without promises and reports.
+    /// Creates a follower from its log. The caller restores the rest of the stored state.
     pub(crate) fn restore(config: Config, restored: Restored) -> Result<Self, ConfigError> {
         config.check()?;
         let start = log_start(&restored);
@@ -148,7 +148,7 @@ impl Raft {
             dedup: None,
             postponed_promotions: Vec::new(),
             lease: Lease::default(),
-            promise: None,
+            promise: Promise::default(),
             peers: Peers::default(),
             timeouts: Timeouts::new(config.election_ticks),
             write_pacing: WritePacing::default(),

@@ -104,7 +104,7 @@ pub(crate) struct Lease {
     /// Whether a leadership transfer has started in this term, so that another leader may be
     /// elected at any time.
     is_revoked: bool,
-    /// The voters' promises, which further limit the lease if members exchange promises.
+    /// The voters' promises, which further limit the lease.
     pub(crate) promises: Promises,
 }
 

@@ -247,7 +247,7 @@ impl Raft {
     pub(crate) fn on_heartbeat_ack(&mut self, from: MemberId, round: Round) {
         let Role::Leader(leader) = &self.role else { return };
         self.core.record_promise(from, round);
-        if round.number > leader.round || self.core.is_unsolicited(round) {
+        if round.number > leader.round {
             self.core.dropped.impossible += 1;
             return;
         }

@@ -227,7 +227,12 @@ pub enum Ballot {
     Refused,
 }
 
-/// A heartbeat round, in a heartbeat or in its response.
+const ROUND_BITS: u32 = 48;
+/// The longest promise that fits into a heartbeat response, in milliseconds.
+pub(crate) const PROMISE_MILLIS_MAX: u64 = (1 << 14) - 1;
+
+/// A heartbeat round, in a heartbeat or in its response. Their field `round` has the number in bits
+/// 0 to 47, and the promise in bits 48 to 61.
 #[derive(Clone, Copy)]
 pub(crate) struct Round {
     /// The number of the round within the leader's term.
@@ -235,11 +240,32 @@ pub(crate) struct Round {
     pub(crate) promise: PromiseStatus,
 }
 
+impl Round {
+    pub(crate) const fn decode(field: u64) -> Self {
+        let promise = match field >> ROUND_BITS {
+            0 => PromiseStatus::NotRequested,
+            1 => PromiseStatus::Requested,
+            millis => PromiseStatus::Given { millis },
+        };
+        Self { number: field & ((1 << ROUND_BITS) - 1), promise }
+    }
+
+    /// A promise of less than 2 ms is encoded as no promise.
+    pub(crate) const fn encode(self) -> u64 {
+        let promise = match self.promise {
+            PromiseStatus::NotRequested => 0,
+            PromiseStatus::Requested => 1,
+            PromiseStatus::Given { millis } => millis,
+        };
+        promise << ROUND_BITS | self.number
+    }
+}
+
 /// What a heartbeat or its response says about the follower's promise.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum PromiseStatus {
     NotRequested,
-    /// The leader requests a promise. A follower that makes no promises echoes the request.
+    /// The leader requests a promise. In a response, this means that none is given.
     Requested,
     Given {
         millis: u64,
@@ -247,10 +273,20 @@ pub(crate) enum PromiseStatus {
 }
 
 /// A follower's report that it has lost entries, and that its acknowledgements beyond `verified`
-/// no longer hold.
+/// no longer hold. It is sent as the rejection of an index that no log reaches.
 #[derive(Clone, Copy)]
 pub(crate) struct Withdrawal {
     pub(crate) verified: Index,
+}
+
+impl Withdrawal {
+    pub(crate) fn decode(prev: Index, hint: EntryId) -> Option<Self> {
+        (prev == Index(NUMBER_MAX)).then_some(Self { verified: hint.index })
+    }
+
+    pub(crate) const fn encode(self) -> Body {
+        Body::Rejected { prev: Index(NUMBER_MAX), hint: EntryId::new(Term(0), self.verified) }
+    }
 }
 
 /// An upper bound that no real term or index approaches. Larger numbers are corrupt or malicious,
@@ -258,6 +294,18 @@ pub(crate) struct Withdrawal {
 pub(crate) const NUMBER_MAX: u64 = 1 << 62;
 
 impl Body {
+    /// The round number of a heartbeat or its response, without the bits of the
+    /// [promise](crate::Raft::promise_millis).
+    #[must_use]
+    pub const fn round(&self) -> Option<u64> {
+        match self {
+            Self::Heartbeat { round, .. } | Self::HeartbeatAck { round } => {
+                Some(Round::decode(*round).number)
+            }
+            _ => None,
+        }
+    }
+
     /// Returns the refusal of this message, if it is a request.
     pub(crate) const fn stale_response(&self) -> Option<Self> {
         Some(match *self {

@@ -5,9 +5,8 @@
 //! come from etcd's `etcdraft.tla`, or else from the proof that accompanies the thesis' `raft.tla`.
 //! The modules `linearizable`, `exactly_once` and `reads` check the responses that clients receive.
 //!
-//! `protocol` validates each step of the core and node simulators against the specification. That
-//! covers the public checkers of votes, quorums, configurations, heartbeat rounds and outgoing
-//! messages, which therefore remain only for other programs, in `compat`.
+//! `protocol` validates each step of the core and node simulators against the specification, which
+//! covers votes, quorums, configurations, heartbeat rounds and outgoing messages.
 
 pub mod contact;
 pub mod describe;
@@ -26,7 +25,6 @@ pub mod replication;
 pub use crate::common::reached;
 use crate::common::schedule::deviation;
 pub use crate::common::violation::Violation;
-pub use crate::compat::checkers::*;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 /// The name of the checker that validates traces against the specification.
@@ -105,14 +103,8 @@ impl From<bool> for Holds {
 pub struct Checkers {
     /// At most one leader per term.
     pub election: election::ElectionSafety,
-    /// At most one vote per member and term.
-    pub votes: election::OneVote,
-    /// Votes only for up-to-date candidates.
-    pub up_to_date: election::UpToDate,
     /// The guarantees that leader leases rely on.
     pub leases: reads::Leases,
-    /// Reads wait for a heartbeat round.
-    pub rounds: reads::Rounds,
     /// Logs that share an entry id are equal up to that entry.
     pub matching: replication::LogMatching,
     /// Committed entries never change.

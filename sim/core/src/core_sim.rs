@@ -48,8 +48,6 @@ use crate::common::schedule::deviation::Deviations;
 use crate::common::schedule::step::Roles;
 use crate::common::units::MILLISECOND;
 use crate::common::{active_member, excuse};
-pub use crate::compat::core_sim::{action, plan, replay, run, shrink, text};
-pub use crate::compat::in_core_sim::*;
 use crate::trace::{Place, Trace, TraceEvent};
 use clients::Clients;
 #[doc(hidden)]
@@ -59,7 +57,8 @@ use holm_raft_core::{Configuration, Index, MemberId, NodeId, StatusSummary};
 use member::{Effects, Job, Member};
 use network::Network;
 use random::{MEMBER_STREAMS, RandomStreams};
-use schedule::Plan;
+#[doc(inline)]
+pub use schedule::Plan;
 use search::Situations;
 use slab::Slab;
 use std::cell::RefCell;
@@ -72,8 +71,13 @@ use witness::WitnessHistory;
 /// The time of the simulated operator's first periodic check.
 const FIRST_OPERATOR_TICK: u64 = 500 * MILLISECOND;
 
+/// Generates the plan of `seed` and runs it, as the command line does.
+#[must_use]
+pub fn run(seed: u64, mode: Mode, tracing: Tracing) -> Outcome {
+    run_plan(Plan::generate(seed, mode).degraded(), tracing)
+}
+
 /// Runs `plan`. The same plan always gives the same outcome.
-#[doc(hidden)]
 pub fn run_plan(plan: Plan, tracing: Tracing) -> Outcome {
     Simulation::new(plan, tracing, None).run()
 }

@@ -11,9 +11,8 @@ pub mod checkers;
 pub mod cli;
 #[doc(hidden)]
 pub mod common;
-#[doc(hidden)]
-pub mod compat;
 pub mod core_sim;
+mod legacy;
 #[cfg(feature = "mutations")]
 #[doc(hidden)]
 pub mod mutations;
@@ -36,3 +35,5 @@ pub use common::schedule::shrink::{Schedule, ShrinkProgress, Shrunk, shrink_with
 pub use common::schedule::{Class, Mode, TextError};
 #[doc(inline)]
 pub use common::violation::Violation;
+#[doc(hidden)]
+pub use legacy::numeric as legacy_numeric;

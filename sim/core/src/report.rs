@@ -10,9 +10,9 @@ use crate::common::schedule::Class;
 use crate::common::schedule::actions::AnyAction;
 use crate::common::schedule::deviation::DEVIATIONS;
 use crate::common::units::MILLISECOND;
-use crate::compat::reports::reported_keyword;
 use crate::core_sim::schedule::Action;
 use crate::node_schedule::limits;
+use crate::trace::keywords::reported_keyword;
 use std::collections::BTreeSet;
 use std::fmt;
 
@@ -107,9 +107,8 @@ impl Coverage {
     }
 
     /// Returns what a very long sweep of the command line must also reach.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn missing_degradations(&self) -> BTreeSet<&'static str> {
+    #[cfg(feature = "cli")]
+    pub(crate) fn missing_degradations(&self) -> BTreeSet<&'static str> {
         self.missing_in_core(&CORE_DEGRADATIONS)
     }
 

@@ -8,12 +8,11 @@ pub mod arrivals;
 pub(crate) mod details;
 mod format;
 #[doc(hidden)]
+pub mod keywords;
+#[doc(hidden)]
 pub mod provenance;
 #[cfg(feature = "view")]
 mod validate;
-
-#[doc(hidden)]
-pub use crate::compat::trace::*;
 
 use provenance::Provenance;
 use serde::Serialize;

@@ -5,7 +5,7 @@
 
 use crate::common::coverage::World;
 use crate::common::schedule::Class;
-use crate::compat::reports::RENAMED;
+use crate::trace::keywords::RENAMED;
 use crate::trace::{TraceError, check};
 use holm_picture as picture;
 use serde_json::{Value, json};

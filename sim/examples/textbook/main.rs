@@ -35,7 +35,7 @@ fn print_table() -> Result<(), Box<dyn Error>> {
             Ok(_) => println!("| {mistake:?} | over {SEEDS} | | |"),
             Err(failure) => {
                 let seeds = failure.seed + 1;
-                let actions = failure.plan.happenings.len();
+                let actions = failure.plan.steps.len();
                 println!("| {mistake:?} | {seeds} | {actions} | {} |", failure.violation.checker);
             }
         }

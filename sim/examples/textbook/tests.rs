@@ -21,7 +21,7 @@ fn mistakes_give_short_schedules_that_only_they_fail() {
         MISTAKE.set(Some(mistake));
         let failure = protocol::check::<Textbook>(0..1_000).expect_err(checker);
         assert_eq!(failure.violation.checker, checker, "{failure}");
-        assert!(failure.plan.happenings.len() <= 20, "{failure}");
+        assert!(failure.plan.steps.len() <= 20, "{failure}");
 
         let replay = || protocol::run::<Textbook>(&failure.schedule(), Tracing::Kept).unwrap();
         assert_eq!(replay().violation.as_ref(), Some(&failure.violation));

@@ -5,8 +5,8 @@ use crate::common::schedule::actions::{AnyAction, Field, Kind};
 use crate::common::schedule::settings::AnySettings;
 use crate::common::schedule::value::{FieldType, Notation, Unit};
 use crate::node_sim::{self, courier_schedule};
-use holm_sim_core::compat::reports::reported_keyword;
 use holm_sim_core::core_sim;
+use holm_sim_core::trace::keywords::reported_keyword;
 
 /// The help for the schedules of one simulator. This type is not part of the stable API.
 #[non_exhaustive]

@@ -1,9 +1,13 @@
-//! Tests the schedule files of all simulators, and their conversion from and to the released plans.
+//! Tests the schedule files of all simulators.
 
 use super::AnySchedule;
+use crate::common::schedule::actions::AnyAction;
 use crate::common::schedule::file::ScheduleFile;
-use crate::node_sim::courier_plan;
-use crate::{Mode, core_sim, node_sim};
+use crate::node_sim::courier_schedule;
+use crate::{
+    Mode, Outcome, Schedule, Tracing, Violation, core_sim, node_sim, shrink_with_progress,
+};
+use std::collections::BTreeSet;
 
 /// Valid files, of which the first two have seven lines.
 const CORE: &str = include_str!("../../tests/schedules/core.schedule");
@@ -71,100 +75,43 @@ fn short_file_means_its_long_form() {
 }
 
 #[test]
-fn released_plans_convert_in_both_directions() {
+fn node_plan_with_fewer_members_is_valid() {
     for seed in 0..100 {
-        let core = core_sim::plan::Plan::generate(seed, Mode::Within);
-        assert_eq!(core_sim::plan::Plan::parse(&core.decode().text()), Ok(core));
-
-        let node = node_sim::plan::Plan::generate(seed, Mode::Within);
-        let mixed = node_sim::schedule::Plan::generate(seed, Mode::Within);
-        assert_eq!(node_sim::schedule::Plan::parse(&node.text()), Ok(mixed));
-        assert_eq!(node_sim::plan::Plan::parse(&node.decode().text()), Ok(node));
-
-        let couriers = courier_plan::Plan::generate(seed);
-        assert_eq!(parse(&couriers.text()), AnySchedule::couriers(seed));
-        assert_eq!(courier_plan::Plan::parse(&couriers.decode().text()), Ok(couriers));
+        let plan = node_sim::schedule::Plan::generate(seed, Mode::Within);
+        for members in 1..plan.settings.members {
+            let Some(fewer) = plan.without_members_above(members) else { continue };
+            assert_eq!(fewer.settings.members, members);
+            assert_eq!(node_sim::schedule::Plan::parse(&fewer.text()), Ok(fewer), "seed {seed}");
+        }
     }
 }
 
 #[test]
-fn special_values_of_old_files_become_words() {
-    let core = "holm-schedule 2\nset frozen_apart 4\nset disk_low 1\nisland member=1 is=1\n\
-                island member=2 is=2\nisland member=3 is=100\nat 1 stall member=2 lasting=1\n\
-                at 2 part a=1 b=3 lasting=2\nat 3 rot member=1 lasting=0\n\
-                at 4 wipe member=1 lasting=2";
-    let node = "holm-node-schedule 1\nset members 2\n\
-                member number=1 island=1 listens=1 relays=1 rate=1000000 ahead=0\n\
-                member number=2 island=1 listens=1 relays=1 rate=1000000 ahead=0\n\
-                link from=1 to=2 latency=1 jitter=1 slow=0 lost=0 bandwidth=1 window=262144\n\
-                at 1 hang a=1 b=2\nat 1 island-off island=100 lasting=2\n\
-                at 2 cut-amid-stall member=1 lasting=0\n\
-                at 3 propose-batch client=1 key=4 value=9 at=2";
-    let couriers = "holm-courier-schedule 1\nset legacy 2\nat 1 restore cluster=1";
+fn courier_plans_have_each_action_and_allow_one_member() {
+    let mut keywords = BTreeSet::new();
+    for plan in (0..30).map(courier_schedule::Plan::generate) {
+        keywords.extend(plan.actions.iter().map(|(_, step)| step.action.keyword()));
 
-    let converted = [core, node, couriers].map(|text| parse(text).text()).concat();
-    for expected in [
-        "set interface released",
-        "set fidelity simplified",
-        "set adversarial on",
-        "set variation wide-area",
-        "member id=3 island=witness",
-        "at 1us stall member=2 until=progress",
-        "at 2us partition a=leader b=follower-2 until=progress",
-        "at 3us corrupt-log member=1",
-        "at 4us wipe member=1 for=2us",
-        "set wide_area on",
-        "at 1us hang a=leader b=follower-1 until=progress",
-        "at 1us isolate-island island=witness until=progress",
-        "at 2us crash-point member=1",
-        "at 3us propose-batch client=1 api=leadership-idempotent count=9 via=2",
-        "set without_checkpoints plant",
-        "at 1us restore cluster=harbour",
-    ] {
-        assert!(converted.lines().any(|line| line == expected), "{expected}:\n{converted}");
+        let smaller = plan.without_members_above(1).expect("one member is enough");
+        assert_eq!(courier_schedule::Plan::parse(&smaller.text()), Ok(smaller));
     }
+    assert_eq!(keywords.len(), courier_schedule::Action::KINDS.len(), "{keywords:?}");
 }
 
 #[test]
-fn removed_scenarios_become_steps() {
-    for (setting, keyword) in [
-        ("events", " publish "),
-        ("rolling_upgrade", " upgrade "),
-        ("separate_clusters", " split "),
-        ("STAGED_RESTORE", " restore "),
-    ] {
-        let converted = parse(&format!("{NODE}set {setting} on"));
-        assert!(converted.text().contains(keyword), "{setting}");
-        assert_eq!(parse(&converted.text()), converted);
-        assert_eq!(parse(&format!("{NODE}set {setting} off")), parse(NODE));
-    }
-    assert_eq!(parse(&format!("{NODE}set scenario long-faults")), parse(NODE));
-}
+fn failing_courier_plan_shrinks_to_its_cause() {
+    // A stand-in for the simulation, which needs madsim.
+    let passed = core_sim::run(1, Mode::Within, Tracing::Off);
+    let run = |plan: courier_schedule::Plan| {
+        let has = |keyword| plan.actions.iter().any(|(_, step)| step.action.keyword() == keyword);
+        let violation = Violation { checker: "test", says: String::new() };
+        let violation = (has("export") && has("import")).then_some(violation);
+        Outcome { violation, ..passed.clone() }
+    };
 
-#[test]
-fn released_interface_is_for_old_files_and_few_seeds() {
-    let is_released = |text: String| text.contains("set interface released");
-    let seeds = (0..320).filter(|seed| is_released(AnySchedule::core(*seed, Mode::Within).text()));
-    assert!((10..=30).contains(&seeds.count()));
-
-    let plan = core_sim::plan::Plan::generate(1, Mode::Within);
-    assert!(is_released(parse(&plan.text().replace("# interface current", "")).text()));
-    assert!(!is_released(plan.decode().text()));
-}
-
-#[test]
-fn released_parser_names_what_it_cannot_express() {
-    for line in [
-        "set interface released",
-        "set adversarial on",
-        "at 1s stall member=leader for=12s",
-        "at 1s stall member=1 for=2us",
-    ] {
-        let text = format!("{CORE}{line}\nat 2s remove-leader");
-        let error = core_sim::plan::Plan::parse(&text).expect_err(line);
-        assert_eq!(error.line, 8, "{error}");
-        assert!(error.what.contains(line.trim_start_matches("at 1s ")), "{error}");
-    }
+    let plan = courier_schedule::Plan::generate(1);
+    let shrunk = shrink_with_progress(&run, &plan, 500, &mut |_| ()).expect("it fails").plan;
+    assert_eq!((shrunk.actions.len(), shrunk.members()), (2, 1), "{}", shrunk.text());
 }
 
 #[test]

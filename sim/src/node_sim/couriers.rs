@@ -4,7 +4,7 @@
 //! cluster may be recovered, restored from a backup, or rolled back to a copy of its disks, or may
 //! get a new key. The checkers are named after the rules in the manual's page on couriers.
 //!
-//! A run executes a [`Plan`]. A single operator performs one step at a time, and the whole state is
+//! A run executes a plan. A single operator performs one step at a time, and the whole state is
 //! checked after each log entry.
 
 mod bundles;
@@ -18,7 +18,6 @@ use crate::checkers::{Check, Violation};
 use crate::common::outcome::{Outcome, Tracing};
 use crate::common::schedule::deviation;
 use crate::common::schedule::text::step_line;
-pub use crate::compat::node_sim::runs::couriers::replay;
 use crate::node_sim::context::RunState;
 use crate::node_sim::context::findings::{
     Findings, count_action, has_violation, now, record_check, trace_event, trace_note,

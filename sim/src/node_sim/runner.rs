@@ -61,7 +61,7 @@ const SEEDS_PER_COMPARISON: u64 = 4;
 /// The longest tick with which the idle expiry scenario runs.
 const IDLE_EXPIRY_TICK_MICROS_MAX: u64 = 10_000;
 
-/// Runs the [generated plan](crate::node_sim::plan::Plan::generate) of a seed.
+/// Generates the plan of a seed, without its random conditions, and runs it.
 #[must_use]
 pub fn run(seed: u64, mode: Mode, tracing: Tracing) -> Outcome {
     run_plan(Plan::generate(seed, mode), tracing)

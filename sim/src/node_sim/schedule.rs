@@ -5,7 +5,6 @@
 pub(crate) mod call;
 pub(crate) mod enumeration;
 mod generate;
-mod removed;
 mod scenario;
 mod settings;
 mod sites;
@@ -23,6 +22,7 @@ use crate::common::schedule::{Mode, Site, step, summarize};
 pub(crate) use action::{
     Action, BatchApi, Release, SplitCause, StagedFile, StagingMistake, StateFault,
 };
+pub(crate) use generate::features::Feature;
 use holm_runtime::PublicKey;
 use holm_runtime::topology::{Island, Link, Member, Topology};
 use holm_sim_core::node_schedule::action;
@@ -91,37 +91,37 @@ impl Place {
 
 /// The quality of a link in one direction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Directed {
+pub(crate) struct Directed {
     /// The sender.
-    pub from: u64,
+    pub(crate) from: u64,
     /// The receiver.
-    pub to: u64,
+    pub(crate) to: u64,
     /// The quality.
-    pub quality: Quality,
+    pub(crate) quality: Quality,
 }
 
 /// The latency, bandwidth and error rates of a link.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Quality {
+pub(crate) struct Quality {
     /// The minimum latency, in microseconds.
-    pub latency: u64,
+    pub(crate) latency: u64,
     /// The maximum additional latency, in microseconds; uniformly distributed.
-    pub jitter: u64,
+    pub(crate) jitter: u64,
     /// The probability that a write has ten times the latency, in millionths.
-    pub slow: u64,
+    pub(crate) slow: u64,
     /// The probability that a packet is lost and retransmitted, in millionths.
-    pub lost: u64,
+    pub(crate) lost: u64,
     /// The bandwidth, in bytes per second.
-    pub bandwidth: u64,
+    pub(crate) bandwidth: u64,
     /// The number of unread bytes at which writing blocks.
-    pub window: u64,
+    pub(crate) window: u64,
     /// The probability that a bit of a write flips, in millionths. Only an action sets it.
-    pub garbled: u64,
+    pub(crate) garbled: u64,
 }
 
 impl Quality {
     /// The default quality of links.
-    pub const PLAIN: Self = Self {
+    pub(crate) const PLAIN: Self = Self {
         latency: 100,
         jitter: 100,
         slow: 0,
@@ -154,6 +154,7 @@ impl Plan {
     }
 
     /// Returns the numbers of the clients that have scheduled requests.
+    #[cfg(madsim)]
     pub(crate) fn clients(&self) -> BTreeSet<u64> {
         self.steps.iter().filter_map(|(_, Step { action, .. })| action.field("client")).collect()
     }
@@ -206,6 +207,7 @@ impl Plan {
     }
 
     /// Returns the initial quality of the link from one member to another.
+    #[cfg(madsim)]
     pub(crate) fn quality(&self, from: u64, to: u64) -> Quality {
         let link = self.qualities.iter().find(|link| (link.from, link.to) == (from, to));
         link.map_or(Quality::PLAIN, |link| link.quality)

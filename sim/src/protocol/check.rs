@@ -6,8 +6,7 @@ use crate::common::outcome::{Outcome, Tracing};
 use crate::common::schedule::TextError;
 use crate::common::schedule::shrink::{ShrinkProgress, Shrunk, shrink_with_progress};
 use crate::common::violation::Violation;
-use holm_sim_core::core_sim::plan::Plan;
-use holm_sim_core::core_sim::schedule;
+use holm_sim_core::core_sim::Plan;
 use std::fmt;
 use std::ops::Range;
 
@@ -32,7 +31,7 @@ impl Failure {
     /// Returns the shrunk schedule as the text of a file, for [`run`].
     #[must_use]
     pub fn schedule(&self) -> String {
-        self.plan.to_current_timed().text()
+        self.plan.text()
     }
 }
 
@@ -120,7 +119,6 @@ pub fn sweep<P: Protocol>(seeds: Range<u64>) -> Result<Summary, Box<Failure>> {
             continue;
         };
 
-        let plan = Plan::from_current(&plan);
         let failure = match shrink::<P>(&plan, SHRINK_TRIES) {
             Some(Shrunk { plan, checker, says, .. }) => {
                 Failure { seed, violation: Violation { checker, says }, plan }
@@ -142,14 +140,14 @@ pub fn sweep<P: Protocol>(seeds: Range<u64>) -> Result<Summary, Box<Failure>> {
 /// Fails if the text is invalid. A violation is part of the outcome, and so is a line that can't
 /// happen as written.
 pub fn run<P: Protocol>(schedule: &str, tracing: Tracing) -> Result<Outcome, TextError> {
-    Ok(run_plan::<P>(schedule::Plan::parse_for_any_protocol(schedule)?, tracing))
+    Ok(run_plan::<P>(Plan::parse_for_any_protocol(schedule)?, tracing))
 }
 
 /// Generates the core simulator's schedule for a seed, reduced to the actions that apply to any
 /// protocol. Unlike those of [`check`], its faults have random times, and its networks have relays.
 #[must_use]
 pub fn plan(seed: u64) -> Plan {
-    Plan::from_current(&black_box::generate(seed))
+    black_box::generate(seed)
 }
 
 /// Runs a schedule, and returns the number of committed commands. Actions that need Holm's own
@@ -158,48 +156,42 @@ pub fn plan(seed: u64) -> Plan {
 /// # Errors
 /// Returns the first violated invariant.
 pub fn replay<P: Protocol>(plan: &Plan) -> Result<u64, Violation> {
-    let outcome = run_plan::<P>(plan.to_current_timed(), Tracing::Off);
+    let outcome = run_plan::<P>(plan.clone(), Tracing::Off);
     outcome.violation.map_or(Ok(outcome.commits), Err)
 }
 
 /// Shrinks a failing schedule, using at most `tries_max` runs. Returns `None` if it does not fail.
 #[must_use]
 pub fn shrink<P: Protocol>(plan: &Plan, tries_max: u64) -> Option<Shrunk<Plan>> {
-    // Each candidate runs as a `Plan` would, so that the result replays exactly.
-    let normalize = |plan: &schedule::Plan| Plan::from_current(plan).to_current_timed();
-    let run = |candidate| run_plan::<P>(normalize(&candidate), Tracing::Off);
-
-    let Shrunk { plan, checker, says, tried } =
-        shrink_under(&run, &plan.to_current_timed(), tries_max, &mut |_| ())?;
-    Some(Shrunk { plan: Plan::from_current(&normalize(&plan)), checker, says, tried })
+    shrink_plan::<P>(plan, tries_max, &mut |_| ())
 }
 
 /// Runs a seed, and also returns the schedule that repeats the run.
-pub fn generate<P: Protocol>(seed: u64) -> (Outcome, schedule::Plan) {
+pub fn generate<P: Protocol>(seed: u64) -> (Outcome, Plan) {
     black_box::explore::<P>(seed)
 }
 
 /// Runs a parsed schedule.
-pub fn run_plan<P: Protocol>(plan: schedule::Plan, tracing: Tracing) -> Outcome {
+pub fn run_plan<P: Protocol>(plan: Plan, tracing: Tracing) -> Outcome {
     black_box::run::<P>(plan, tracing)
 }
 
-/// Like [`shrink`], for a parsed schedule. Calls `report` before each run.
+/// Like [`shrink`], but calls `report` before each run.
 pub fn shrink_plan<P: Protocol>(
-    plan: &schedule::Plan,
+    plan: &Plan,
     tries_max: u64,
     report: &mut dyn FnMut(ShrinkProgress),
-) -> Option<Shrunk<schedule::Plan>> {
+) -> Option<Shrunk<Plan>> {
     shrink_under(&|candidate| run_plan::<P>(candidate, Tracing::Off), plan, tries_max, report)
 }
 
 /// Shrinks a schedule that fails under `run`.
 fn shrink_under(
-    run: &dyn Fn(schedule::Plan) -> Outcome,
-    plan: &schedule::Plan,
+    run: &dyn Fn(Plan) -> Outcome,
+    plan: &Plan,
     tries_max: u64,
     report: &mut dyn FnMut(ShrinkProgress),
-) -> Option<Shrunk<schedule::Plan>> {
+) -> Option<Shrunk<Plan>> {
     let mut passed = run(plan.clone());
     let checker = passed.violation.take()?.checker;
 
@@ -213,7 +205,7 @@ fn shrink_under(
             timeout.min(needed + RECOVERY_ELECTIONS * settings.election_ticks * settings.tick);
     }
 
-    let run_candidate = |mut candidate: schedule::Plan| {
+    let run_candidate = |mut candidate: Plan| {
         // A protocol may fail in other clusters for another reason, which would hide the first.
         if is_usual_cluster(plan) && !is_usual_cluster(&candidate) {
             return passed.clone();
@@ -231,7 +223,7 @@ fn shrink_under(
 }
 
 /// Returns whether a plan has several members and a link between any two, as each seed has.
-fn is_usual_cluster(plan: &schedule::Plan) -> bool {
+fn is_usual_cluster(plan: &Plan) -> bool {
     let members = plan.settings.members;
     members > 1 && plan.links.len() as u64 >= members * (members - 1) / 2
 }

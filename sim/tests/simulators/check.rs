@@ -4,9 +4,11 @@
 #[cfg(not(madsim))]
 use holm::topology::Topology;
 use holm::{Position, StateMachine};
-use holm_sim::core_sim::action::Action;
-use holm_sim::core_sim::plan::Plan;
+use holm_sim::core_sim::Plan;
+use holm_sim::core_sim::schedule::Action;
 use holm_sim::{Class, Client, Mode, Random, Sweep, Workload, check, replay};
+use holm_sim_core::common::schedule::actions::AnyAction;
+use holm_sim_core::trace::keywords::reported_keyword;
 use serde::{Deserialize, Serialize};
 use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
@@ -379,7 +381,7 @@ fn schedule_replays_with_changed_clients() {
 #[test]
 fn schedule_without_commands_is_stable() {
     let plan = Plan::generate(3, Mode::Within);
-    let expected = plan.happenings.iter().filter_map(|(_, happening)| match *happening {
+    let expected = plan.steps.iter().filter_map(|(_, step)| match step.action {
         Action::Put { client, key, value, .. } | Action::AddTo { client, key, value, .. } => {
             let seed = key.rotate_left(32) ^ value.rotate_left(8) ^ client;
             Some(Random::new(seed, 4).below(1_000_000))
@@ -416,10 +418,9 @@ fn sweep_overrides_are_respected() {
     let quiet = run(sweep().faults(&[]).members(9).snapshot_every(1));
     assert_eq!(quiet.coverage.faults(), 0, "{quiet}");
     let kills = run(sweep().faults(&[Class::Process]).fault_duration(Duration::from_secs(20)));
-    let classes = Action::KEYWORDS
-        .iter()
-        .filter(|(word, ..)| kills.coverage.happened.get(*word).is_some_and(|count| *count > 0));
-    let classes: BTreeSet<_> = classes.map(|(_, class, _)| *class).collect();
+    let happened = |keyword| kills.coverage.happened.get(reported_keyword(keyword)) > Some(&0);
+    let kinds = Action::KINDS.iter().filter(|kind| happened(kind.keyword));
+    let classes: BTreeSet<_> = kinds.map(|kind| kind.class).collect();
     assert!(classes.contains(&Class::Process) && !classes.contains(&Class::Link), "{classes:?}");
     let chain = "[[islands]]\nname = \"a\"\n[[members]]\nid = 1\nisland = \"a\"\n\
                  [[members]]\nid = 2\nisland = \"a\"\n[[members]]\nid = 3\nisland = \"a\"\n\

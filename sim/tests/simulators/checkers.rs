@@ -7,7 +7,6 @@ mod machines;
 mod probes;
 mod replication;
 mod schedules;
-mod superseded;
 
 use bytes::Bytes;
 use holm_raft_core::{

@@ -4,8 +4,7 @@
 
 use crate::scratch;
 use holm_sim::AnySchedule;
-use holm_sim::core_sim::plan::Plan;
-use holm_sim::core_sim::{self, Coverage, Mode, Tracing};
+use holm_sim::core_sim::{self, Coverage, Mode, Plan, Tracing};
 use holm_sim_core::common::schedule::file::ScheduleFile;
 use std::path::Path;
 use std::process::Command;
@@ -46,7 +45,7 @@ fn witness_sweep_keeps_invariants() {
     let mut coverage = Coverage::default();
     for seed in 0..60 {
         let outcome =
-            core_sim::replay(Plan::generate_with_witness(seed, Mode::Within), Tracing::Off);
+            core_sim::run_plan(Plan::generate_with_witness(seed, Mode::Within), Tracing::Off);
         assert_eq!(outcome.violation, None, "seed {seed}");
         coverage += &outcome.coverage;
     }
@@ -76,7 +75,7 @@ fn lossy_satellite_link_keeps_its_leader() {
         text += &format!("island member={member} is={member}\n");
         text += &format!("link from={member} to={next} low=290000 high=300000\n");
     }
-    let outcome = core_sim::replay(Plan::parse(&text).expect("a schedule"), Tracing::Off);
+    let outcome = core_sim::run_plan(Plan::parse(&text).expect("a schedule"), Tracing::Off);
     assert_eq!(outcome.violation, None);
     // The second election is the transfer to the preferred leader.
     assert!(outcome.elections <= 2, "{} elections in an hour", outcome.elections);
@@ -135,11 +134,11 @@ fn regression_schedules_pass() {
 fn seed_plan_and_text_give_the_same_run() {
     for seed in 0..12 {
         let expected = core_sim::run(seed, Mode::Within, Tracing::Off).json();
-        let plan = Plan::generate(seed, Mode::Within);
+        let plan = Plan::generate(seed, Mode::Within).degraded();
         let schedule = AnySchedule::parse(&plan.text()).unwrap();
 
         assert_eq!(schedule.run(Tracing::Off).unwrap().json(), expected, "seed {seed}");
-        assert_eq!(core_sim::replay(plan, Tracing::Off).json(), expected, "seed {seed}");
+        assert_eq!(core_sim::run_plan(plan, Tracing::Off).json(), expected, "seed {seed}");
     }
 }
 
@@ -200,32 +199,53 @@ fn schedule_errors_name_line_key_and_hint() {
 
 #[test]
 fn failing_schedule_shrinks_to_minimum() {
+    let run = |plan| core_sim::run_plan(plan, Tracing::Off);
     let mut plan = Plan::generate(7, Mode::Within);
-    assert!(core_sim::shrink(&plan, 10).is_none(), "it does not fail");
+    assert!(plan.shrink(&run, 10, &mut |_| ()).is_none(), "it does not fail");
     // With no time to recover, the liveness check always fails.
-    plan.settings.patience = 0;
-    let shrunk = core_sim::shrink(&plan, 500).expect("it fails");
+    plan.settings.recovery_timeout = 0;
+    let shrunk = plan.shrink(&run, 500, &mut |_| ()).expect("it fails");
     assert_eq!(shrunk.checker, "liveness");
-    assert!(shrunk.plan.happenings.is_empty(), "{}", shrunk.plan.summary());
+    assert!(shrunk.plan.steps.is_empty(), "{}", shrunk.plan.summary());
     assert_eq!(shrunk.plan.settings.members, 1);
     let again = Plan::parse(&shrunk.plan.text()).expect("its own text");
-    let outcome = core_sim::replay(again, Tracing::Off);
+    let outcome = core_sim::run_plan(again, Tracing::Off);
     assert_eq!(outcome.violation.expect("it still fails").says, shrunk.says);
 }
 
 #[test]
 fn shrink_command_reports_progress_and_voters() {
     let mut plan = Plan::generate(7, Mode::Within);
-    plan.settings.patience = 0;
+    plan.settings.recovery_timeout = 0;
     let path = scratch::directory().join("no-patience.schedule");
     std::fs::write(&path, plan.text()).expect("the directory is writable");
     let mut command = Command::new(env!("CARGO_BIN_EXE_holm-sim"));
     let output = command.args(["shrink", "--tries", "90"]).arg(path).output().expect("built");
-    let (stderr, actions) = (String::from_utf8_lossy(&output.stderr), plan.happenings.len());
+    let (stderr, actions) = (String::from_utf8_lossy(&output.stderr), plan.steps.len());
     let progress = format!("shrinking: 0 of at most 90 runs tried, actions left: {actions}\n");
     assert!(stderr.starts_with(&progress), "{stderr}");
     assert!(stderr.contains("; the voters in force are 1; the cluster has member 1 ("), "{stderr}");
     assert!(output.stdout.starts_with(b"holm-schedule 5\n"));
+}
+
+#[test]
+fn schedule_of_the_removed_interface_gets_a_note() {
+    let numeric = "holm-schedule 3\nset members 1\nset voters 1\nisland member=1 is=1\n";
+    for (text, has_note) in [
+        ("holm-schedule 5\nset interface released".to_owned(), true),
+        ("holm-schedule 5\nset interface current".to_owned(), false),
+        (numeric.to_owned(), true),
+        (format!("{numeric}# interface current"), false),
+    ] {
+        let path = scratch::directory().join("interface.schedule");
+        std::fs::write(&path, &text).expect("the directory is writable");
+        let mut command = Command::new(env!("CARGO_BIN_EXE_holm-sim"));
+        let output = command.arg("replay").arg(path).output().expect("the binary runs");
+
+        let stderr = String::from_utf8_lossy(&output.stderr);
+        assert!(output.status.success(), "{text}: {stderr}");
+        assert_eq!(stderr.contains("it now runs differently"), has_note, "{text}: {stderr}");
+    }
 }
 
 #[test]

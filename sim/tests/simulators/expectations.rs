@@ -142,12 +142,10 @@ fn invalid_expectation_is_refused_with_its_line() {
         assert!(error.line == 6 && error.what.contains(expected), "{line}: {error}");
     }
 
-    // Neither the node simulator nor the released type could check it.
+    // The node simulator could not check it.
     let line = "at 1s expect member=1 term=2";
     let error = AnySchedule::parse(&format!("holm-node-schedule 3\n{line}")).unwrap_err();
     assert!(error.what.contains("only the core simulator"), "{error}");
-    let inexact = format!("holm-schedule 5\nset exact off\n{line}");
-    assert_eq!(holm_sim::core_sim::plan::Plan::parse(&inexact).unwrap_err().line, 3);
 }
 
 #[test]
@@ -172,20 +170,4 @@ fn shrinking_keeps_the_violation_and_no_expectation() {
     assert!(!shrunk.contains("\nat "), "{shrunk}");
     let outcome = AnySchedule::parse(&shrunk).unwrap().run(Tracing::Off).unwrap();
     assert_eq!(outcome.violation.unwrap().checker, "liveness");
-}
-
-#[test]
-fn released_plan_runs_like_the_current_one_or_refuses_the_line() {
-    use holm_sim::core_sim::{run_plan, schedule::Plan};
-
-    let text = "holm-schedule 5\nset members 4\nset voters 3\nat 1s add-learner member=4\n\
-                at 2s replace member=4 leaves=2";
-    let current = holm_sim_core::core_sim::schedule::Plan::parse(text).unwrap();
-    let expected = holm_sim_core::core_sim::run_plan(current, Tracing::Kept).trace.text();
-    assert_eq!(run_plan(Plan::parse(text).unwrap(), Tracing::Kept).trace.text(), expected);
-
-    for line in ["expect member=1 term=2", "remove member=2 via=1", "replace member=3 leaves=1,2"] {
-        let error = Plan::parse(&format!("holm-schedule 5\nat 1s {line}")).unwrap_err();
-        assert!(error.to_string().contains(&format!("can't express `{line}`")), "{error}");
-    }
 }

@@ -1,31 +1,9 @@
-//! Tests the schedules of the node simulator, which every build can generate, format and parse: the
-//! text round-trips, and errors name the line, the key and the fix.
+//! Tests the schedules of the node simulator, which every build can parse: errors name the line,
+//! the key and the fix.
 
-use holm_sim::node_sim::plan::Plan;
-use holm_sim::{Mode, Schedule};
+use holm_sim::AnySchedule;
+use holm_sim_core::common::schedule::file::ScheduleFile;
 use std::process::Command;
-
-#[test]
-fn schedule_text_round_trips() {
-    for seed in 0..100 {
-        for mode in [Mode::Within, Mode::BeyondDrift, Mode::BeyondDisks] {
-            let plan = Plan::generate(seed, mode);
-            assert_eq!(Plan::parse(&plan.text()), Ok(plan), "seed {seed}");
-        }
-    }
-}
-
-#[test]
-fn plan_with_fewer_members_is_valid() {
-    for seed in 0..100 {
-        let plan = Plan::generate(seed, Mode::Within);
-        for members in 1..plan.settings.members {
-            let Some(fewer) = plan.without_members_above(members) else { continue };
-            assert_eq!(fewer.settings.members, members);
-            assert_eq!(Plan::parse(&fewer.text()), Ok(fewer), "seed {seed}");
-        }
-    }
-}
 
 /// Returns a valid schedule of four lines, with two members.
 fn two_member_schedule() -> String {
@@ -38,7 +16,7 @@ fn two_member_schedule() -> String {
 #[test]
 fn schedule_errors_name_line_key_and_hint() {
     let complete = two_member_schedule();
-    assert!(Plan::parse(&complete).is_ok(), "{:?}", Plan::parse(&complete));
+    assert!(AnySchedule::parse(&complete).is_ok(), "{:?}", AnySchedule::parse(&complete));
     for (extra_lines, expected) in [
         ("set members\n", "line 5: `set` takes a key and a value"),
         ("set nodes 3\n", "line 5: `nodes` is not a setting; expected one of seed, members"),
@@ -103,8 +81,8 @@ fn schedule_errors_name_line_key_and_hint() {
         ),
         ("wait 5\n", "line 5: `wait` can't begin a line; write `set`, `member`, `closed`"),
     ] {
-        let error =
-            Plan::parse(&format!("{complete}{extra_lines}")).expect_err(extra_lines).to_string();
+        let text = format!("{complete}{extra_lines}");
+        let error = AnySchedule::parse(&text).expect_err(extra_lines).to_string();
         assert!(error.contains(expected), "{extra_lines}: {error}");
     }
 }
@@ -114,13 +92,16 @@ fn bad_topology_or_header_is_rejected() {
     let complete = two_member_schedule();
     let apart = complete.replace("number=2 island=1 listens=1", "number=2 island=2 listens=1");
     let closed = format!("{apart}closed from=1 to=2\nclosed from=2 to=1\n");
-    let error = Plan::parse(&closed).expect_err("the members are disconnected").to_string();
+    let error = AnySchedule::parse(&closed).expect_err("the members are disconnected").to_string();
     assert!(error.contains("the members and islands do not form a valid topology: "), "{error}");
     for (text, expected) in [
-        ("holm-schedule 1\n", "line 1: a schedule begins with `holm-node-schedule 3`; write that"),
+        (
+            "holm-node-schedule\n",
+            "line 1: a schedule begins with `holm-node-schedule 3`; write that",
+        ),
         ("holm-node-schedule 9\n", "line 1: this schedule has version 9, but this build supports"),
     ] {
-        assert!(Plan::parse(text).expect_err(text).to_string().starts_with(expected));
+        assert!(AnySchedule::parse(text).expect_err(text).to_string().starts_with(expected));
     }
 }
 

@@ -1,6 +1,6 @@
 //! Holm's core passes the black-box checkers, and each checker catches a broken protocol.
 
-use holm_sim::core_sim::plan::Plan;
+use holm_sim::core_sim::Plan;
 use holm_sim::experiment::{Experiment, Subject};
 use holm_sim::protocol::{self, Holm, Output, Protocol, Setup, check, replay, sweep};
 use holm_sim::trace::TraceEvent;
@@ -107,11 +107,12 @@ fn caught_by<P: Protocol>(checker: &str) -> usize {
 
     let report = failure.to_string();
     let start = report.find("holm-schedule 5\n").expect("the report has a current schedule");
-    let printed = Plan::parse(&report[start..]).expect("the schedule can be parsed");
+    let printed =
+        Plan::parse_for_any_protocol(&report[start..]).expect("the schedule can be parsed");
     assert_eq!(printed, failure.plan);
     assert!(printed.settings.members > 1, "a sole member may fail for another reason");
     assert_eq!(replay::<P>(&printed), Err(failure.violation));
-    printed.happenings.len()
+    printed.steps.len()
 }
 
 #[test]

@@ -2,8 +2,8 @@
 
 use crate::scratch;
 use holm::topology::Topology;
-use holm_sim::core_sim::plan::Plan;
-use holm_sim::core_sim::{self, FixedTopology, Mode, Tracing};
+use holm_sim::core_sim::{self, FixedTopology, Mode, Plan, Tracing};
+use holm_sim_core::common::schedule::Site;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 
@@ -38,12 +38,12 @@ fn plan_follows_topology_and_passes() {
     let mut latencies = std::collections::BTreeSet::new();
     for seed in 0..40 {
         let plan = Plan::generate_on(seed, Mode::Within, &topology);
-        assert_eq!((plan.settings.members, plan.settings.relaying), (3, 1));
-        assert_eq!(plan.islands, [1, 2, 3]);
+        assert_eq!((plan.settings.members, plan.settings.relaying), (3, true));
+        assert_eq!(plan.islands, [1, 2, 3].map(Site::Data));
         let links: Vec<_> = plan.links.iter().map(|link| (link.from, link.to)).collect();
         assert_eq!(links, [(2, 1), (3, 1)], "members without an address dial");
         latencies.extend(plan.links.iter().map(|link| link.high));
-        let outcome = core_sim::replay(plan, Tracing::Off);
+        let outcome = core_sim::run_plan(plan, Tracing::Off);
         assert_eq!(outcome.violation, None, "seed {seed}");
         assert!(outcome.commits > 1, "seed {seed}");
     }

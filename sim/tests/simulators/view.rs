@@ -4,8 +4,7 @@
 use crate::browser::render;
 use crate::scratch;
 use holm_sim::AnySchedule;
-use holm_sim::core_sim::plan::Plan;
-use holm_sim::core_sim::{self, Mode, Tracing};
+use holm_sim::core_sim::{self, Mode, Plan, Tracing};
 use holm_sim::trace::check;
 use holm_sim::view::page;
 use holm_sim_core::common::schedule::file::ScheduleFile;
@@ -21,12 +20,12 @@ fn trace(seed: u64) -> String {
 /// Returns a plan that leaves no time for recovery and therefore violates liveness.
 fn failing_plan() -> Plan {
     let mut plan = Plan::generate(51, Mode::Within);
-    plan.settings.patience = 0;
+    plan.settings.recovery_timeout = 0;
     plan
 }
 
 fn failing_trace() -> String {
-    core_sim::replay(failing_plan(), Tracing::Kept).trace.json()
+    core_sim::run_plan(failing_plan(), Tracing::Kept).trace.json()
 }
 
 fn values(json_lines: &str) -> Vec<Value> {
@@ -76,7 +75,8 @@ fn trace_text_is_escaped() {
     for mark in ["<script", "</script", "<!--", "<b>"] {
         assert_eq!(page.matches(mark).count(), plain.matches(mark).count(), "{mark}");
     }
-    assert!(page.contains("<title>holm-sim, &lt;b> simulator, seed 18446744073709551615</title>"));
+    let title = "<title>holm-sim, &lt;b> simulator, seed 18446744073709551615</title>";
+    assert!(page.contains(title));
 }
 
 #[test]

@@ -6,12 +6,12 @@ use super::{first_name, first_names, leaves_through_super, shipped, sources};
 /// The parts with import rules, and the other parts that each may import.
 const PARTS: [(&str, &[&str]); 4] = [
     ("vocabulary", &[]),
-    ("protocol", &["vocabulary", "extensions", "compat"]),
-    ("extensions", &["vocabulary", "protocol", "compat"]),
+    ("protocol", &["vocabulary", "extensions"]),
+    ("extensions", &["vocabulary", "protocol"]),
     ("interface", &["vocabulary", "protocol", "extensions"]),
 ];
 /// The modules that may import anything.
-const UNRESTRICTED: [&str; 3] = ["lib", "compat", "support"];
+const UNRESTRICTED: [&str; 2] = ["lib", "support"];
 /// The simulator's hooks, which any part may import.
 const HOOKS: [&str; 3] = ["limit", "mutation", "probe"];
 

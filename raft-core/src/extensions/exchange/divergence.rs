@@ -23,9 +23,6 @@ impl Raft {
     /// Records this member's new leadership, whose first entry follows `prev`, and tells the peers.
     pub(crate) fn record_leadership(&mut self, prev: EntryId) {
         let Core { exchange, config, term, .. } = &mut self.core;
-        if !exchange.is_on {
-            return;
-        }
 
         // A process leads a term only once, and its boot id is random.
         let id = Some(config.boot.0 ^ config.me.incarnation.0);
@@ -193,7 +190,7 @@ impl Core {
         if self.has_diverged() {
             return false;
         }
-        if !self.exchange.is_on || leader == self.config.me {
+        if leader == self.config.me {
             return true;
         }
 

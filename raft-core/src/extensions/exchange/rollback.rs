@@ -198,7 +198,7 @@ impl Core {
 
     /// Records this member's position as it leaves the current term for `next`.
     pub(crate) fn record_term_end(&mut self, next: Term) {
-        if self.exchange.is_on && self.exchange.past_terms.len() < PAST_TERMS_MAX {
+        if self.exchange.past_terms.len() < PAST_TERMS_MAX {
             self.exchange.past_terms.push(TermEnd { next_term: next, position: self.position() });
         }
     }
@@ -223,10 +223,8 @@ impl Core {
 
     /// Remembers that `member` has reached at least the position `bound`.
     pub(super) fn raise_bound(&mut self, member: MemberId, bound: Position) {
-        if self.exchange.is_on {
-            let known = self.exchange.bounds.entry(member).or_default();
-            *known = known.join(bound);
-        }
+        let known = self.exchange.bounds.entry(member).or_default();
+        *known = known.join(bound);
     }
 
     /// Records that `member` has voted for `candidate` in the term `voted`.

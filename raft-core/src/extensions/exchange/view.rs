@@ -7,15 +7,13 @@ use crate::vocabulary::{Index, MemberId, Term};
 impl<'a> View<'a> {
     /// Whether the member no longer waits for its peers before it follows a leader.
     pub(crate) const fn has_followed(self) -> bool {
-        let exchange = &self.0.core.exchange;
-        exchange.has_followed || !exchange.is_on
+        self.0.core.exchange.has_followed
     }
 
     /// Whether a report, or the wait for one, keeps the member from campaigning.
     pub fn defers_to_peers(self) -> bool {
         let core = &self.0.core;
-        core.exchange.is_on
-            && (core.awaits_new_peer() || core.log.last() < core.last_committed_by_peers())
+        core.awaits_new_peer() || core.log.last() < core.last_committed_by_peers()
     }
 
     /// Whether the member knows the random id of the leadership of `term`.

@@ -97,9 +97,9 @@ impl<'a> View<'a> {
     }
 
     /// The milliseconds of each promise, and the ticks until those of earlier starts have expired.
-    pub fn promise(self) -> Option<(u64, u32)> {
-        let promise = self.0.core.promise?;
-        Some((promise.millis(), u32::try_from(promise.earlier_ticks()).unwrap_or(u32::MAX)))
+    pub fn promise(self) -> (u64, u32) {
+        let promise = self.0.core.promise;
+        (promise.millis(), u32::try_from(promise.earlier_ticks()).unwrap_or(u32::MAX))
     }
 
     pub fn has_counted_vote(self, voter: NodeId) -> bool {

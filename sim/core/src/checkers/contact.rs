@@ -7,8 +7,6 @@ use super::replication::is_quorum;
 use super::{Check, describe, ensure};
 use holm_raft_core::{Body, Configuration, Index, MemberId, Message, StatusSummary, Term};
 
-pub use crate::compat::contact::*;
-
 /// The number of ticks by which a timer may fire late, because the driver handles ticks in batches.
 const TOLERANCE_TICKS: u64 = 5;
 

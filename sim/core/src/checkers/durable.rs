@@ -10,10 +10,6 @@ use holm_raft_core::{EntryId, HardState, MemberId};
 use holm_wal::Recovered;
 use std::fmt;
 
-pub use crate::compat::superseded::durable::{check_apply, check_outgoing};
-
-pub use crate::compat::durable::*;
-
 const NAME: &str = "durability of acknowledgements";
 const WRITTEN: &str = "recovered log was written";
 

@@ -7,10 +7,6 @@ use super::{Check, ensure};
 use holm_raft_core::{MemberId, Term};
 use std::collections::BTreeMap;
 
-pub use crate::compat::superseded::election::{
-    OneVote, UpToDate, check_new_leader, check_transfer,
-};
-
 /// The leader of each term.
 #[derive(Clone, Debug, Default)]
 pub struct ElectionSafety {

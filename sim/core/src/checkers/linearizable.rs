@@ -9,8 +9,6 @@ mod explain;
 use super::{Check, Violation};
 use std::collections::{BTreeMap, BTreeSet};
 
-pub use crate::compat::linearizable::*;
-
 /// An operation on one key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Operation {

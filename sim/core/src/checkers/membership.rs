@@ -7,8 +7,6 @@
 use super::{Check, ensure};
 use holm_raft_core::{Body, Configuration, Message};
 
-pub use crate::compat::superseded::membership::{check_append, check_install};
-
 const NON_MEMBERS: &str = "responses from non-members are ignored";
 
 /// Whether `message` is a response from a sender outside `configuration`, which the receiver must

@@ -13,8 +13,6 @@ use super::{Check, Violation, ensure};
 use holm_raft_core::{Ballot, Body, Cause, Index, MemberId, Message, Term};
 use std::collections::{BTreeMap, BTreeSet};
 
-pub use crate::compat::superseded::reads::Rounds;
-
 /// Tracks the highest index that any member has applied, to detect stale reads.
 #[derive(Clone, Debug, Default)]
 pub struct FreshReads {
@@ -70,8 +68,6 @@ impl FreshReads {
 /// Checks the guarantees behind leader leases. Tracks leader contact and leadership transfers.
 #[derive(Clone, Debug, Default)]
 pub struct Leases {
-    /// The leaders that have sent `TimeoutNow`, with their terms.
-    pub(crate) transferring_leaders: BTreeSet<(MemberId, Term)>,
     /// The targets of leadership transfers, with their terms. Leader stickiness does not apply to
     /// these candidates.
     successors: BTreeSet<(MemberId, Term)>,
@@ -115,10 +111,6 @@ impl Leases {
     /// within `election_ticks` of contact with the leader of an earlier term.
     pub fn check_sent(&mut self, message: &Message, ticks: u64, election_ticks: u64) -> Check {
         match message.body {
-            Body::TimeoutNow => {
-                self.transferring_leaders.insert((message.from, message.term));
-                Ok(())
-            }
             Body::Vote { cause: Cause::Transfer, .. } => {
                 self.successors.insert((message.from, message.term));
                 Ok(())

@@ -19,8 +19,6 @@ use holm_raft_core::{
 };
 use std::collections::{BTreeMap, BTreeSet};
 
-pub use crate::compat::superseded::replication::{Commit, check_commit};
-
 const MONOTONIC: &str = "term and commit index are monotonic";
 
 /// Records the hash of the log up to each entry id that any member has written.
@@ -106,13 +104,6 @@ impl Committed {
 
     fn get(&self, index: Index) -> Option<(PrefixHash, Term)> {
         self.entries.get(usize::try_from(index.0.checked_sub(1)?).ok()?).copied()
-    }
-
-    /// Returns the last index that was committed in a term before `term`.
-    #[must_use]
-    pub fn last_before(&self, term: Term) -> Index {
-        let last_position = self.entries.iter().rposition(|(_, committed)| *committed < term);
-        Index(last_position.map_or(0, |position| position as u64 + 1))
     }
 
     /// Records that a member in `term` has committed the entries `from..=to` of `log`.

@@ -4,6 +4,7 @@ use super::progress::ShrinkDisplay;
 use super::{ScheduleSource, Simulator};
 use crate::common::schedule::file::ScheduleFile;
 use crate::common::schedule::{deviation, expectation};
+use crate::legacy::interface_note;
 use crate::{Shrunk, Tracing};
 use std::path::Path;
 
@@ -43,7 +44,11 @@ pub(super) fn parse<S: Simulator>(
     path: &Path,
     simulator: &S,
 ) -> Result<S::Plan, String> {
-    simulator.parse(text).map_err(|error| format!("{}, {error}", path.display()))
+    let plan = simulator.parse(text).map_err(|error| format!("{}, {error}", path.display()))?;
+    if let Some(note) = interface_note(text) {
+        eprintln!("note: {}: {note}", path.display());
+    }
+    Ok(plan)
 }
 
 /// Shrinks the schedule to a minimal reproduction, and shows the progress on standard error.

@@ -1,7 +1,7 @@
 //! Coverage counters for simulated runs: the faults that took effect, the message kinds that each
 //! role received, and the role transitions.
 
-use crate::compat::reports::reported_keyword;
+use crate::trace::keywords::reported_keyword;
 use holm_raft_core::{Body, Raft};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;

@@ -21,8 +21,6 @@ macro_rules! excuses {
 
 excuses! {
     // Limits on the protocol.
-    LeaseWithoutPromises: "raft-core/src/protocol/reads.rs",
-        "The voters' promises, which further limit the lease if members exchange promises.";
     ManyTerms: "docs/guide/guarantees.md",
         "It keeps such a record only for the first 64 changes of term after its start. It can miss \
          a loss in a term that ends later";

@@ -67,8 +67,7 @@ impl Command {
 
     /// Returns the attempt id from the padding of an encoded command, if the padding is long enough
     /// to hold one.
-    #[doc(hidden)]
-    pub fn attempt(bytes: &[u8]) -> Option<u64> {
+    pub(crate) fn attempt(bytes: &[u8]) -> Option<u64> {
         bytes.get(Self::BYTES..)?.first_chunk().map(|bytes| u64::from_le_bytes(*bytes))
     }
 

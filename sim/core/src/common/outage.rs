@@ -96,7 +96,7 @@ pub fn generate<A: AnyAction>(
                     if is_outbound { add(kind, member, peer) } else { add(kind, peer, member) }
                 }
 
-                // A released plan can only express an outage that has a fault with a duration.
+                // These faults have no duration. Recorded seeds depend on the added one.
                 if ["hang", "half-open"].contains(&kind) {
                     add("clock-rate", other, 0);
                 }

@@ -8,6 +8,7 @@ pub mod file;
 pub mod settings;
 pub mod shrink;
 pub mod step;
+mod step_events;
 pub mod text;
 pub mod timers;
 pub mod value;

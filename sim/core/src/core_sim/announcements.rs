@@ -4,7 +4,6 @@
 //! waits while that route is half-open. It uses no random value, and does not appear in traces.
 
 use super::Simulation;
-use super::schedule::Interface;
 use crate::common::units::MILLISECOND;
 use holm_raft_core::{Announcement, Input};
 use std::collections::VecDeque;
@@ -20,9 +19,6 @@ pub(super) struct Announcements {
 impl Simulation {
     /// Sends a member's announcement to the recipients for which it is new.
     pub(super) fn announce(&mut self, from: usize) {
-        if self.plan.settings.interface == Interface::Released {
-            return;
-        }
         let Some(running) = &self.members[from].running else { return };
         let announcement = running.raft.announcement();
 

@@ -7,7 +7,6 @@
 use super::announcements::Announcements;
 use super::member::Member;
 use super::network::RouteVersion;
-use super::schedule::Interface;
 use super::{InTransit, Simulation};
 use holm_raft_core::{Input, MemberId};
 
@@ -63,7 +62,7 @@ impl Simulation {
         let connections = &mut self.members[member_idx].connections;
         let has_new_routes = connections.version != version;
         let may_change = has_new_routes || connections.is_draining;
-        if !may_change || self.plan.settings.interface == Interface::Released {
+        if !may_change {
             return;
         }
         connections.version = version;

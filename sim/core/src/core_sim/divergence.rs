@@ -13,7 +13,6 @@ use super::liveness::PROBE_CLIENT;
 use super::member::{Image, Member};
 use super::network::index_of_member;
 use super::schedule::Action;
-use super::schedule::Interface;
 use super::{SimEvent, Simulation};
 use crate::checkers::durable::Crash;
 use crate::checkers::protocol::Protocol;
@@ -68,7 +67,6 @@ impl Simulation {
         // The clients of an application's state machine can't be reverted.
         self.fork.is_none()
             && self.guests.is_none()
-            && self.plan.settings.interface == Interface::Current
             && self.members.iter().all(is_intact)
             && self.has_quorum_without(&[survivor])
     }

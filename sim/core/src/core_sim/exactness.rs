@@ -2,7 +2,7 @@
 
 use super::faults::affected_links;
 use super::network::index_of_member;
-use super::schedule::{Action, Class, Interface};
+use super::schedule::{Action, Class};
 use super::{SimEvent, Simulation};
 use crate::common::corruption::older_files;
 use crate::common::excuse::Excuse;
@@ -68,13 +68,11 @@ impl Simulation {
         let member = &self.members[member_idx];
         let is_possible = match action {
             Action::RevertDisk { .. } => {
-                let reason =
-                    "it needs a running member with an intact log, and the current `interface`";
+                let reason = "it needs a running member with an intact log";
                 return (!self.can_copy_disk(member_idx)).then_some(reason);
             }
             Action::RevertOthers { .. } => {
-                let reason =
-                    "it occurs once, and needs the current `interface` and an intact quorum";
+                let reason = "it occurs once, and needs an intact quorum";
                 return (!self.can_fork(member_idx)).then_some(reason);
             }
             Action::SlowDisk { .. } => true,
@@ -137,9 +135,6 @@ impl Simulation {
             _ if action.class() == Class::Link && !self.has_link_for(action) => deviation::NO_LINK,
             Action::FlipBit { member, .. } if self.lacks_older_files(member) => {
                 deviation::NO_OLDER_FILE
-            }
-            Action::StaleHistory { .. } if self.plan.settings.interface == Interface::Released => {
-                "it needs the current `interface`"
             }
             Action::StaleHistory { .. } if self.checkers.election.terms() == 0 => {
                 deviation::NO_LEADER

@@ -14,7 +14,7 @@ pub(super) mod wide_area;
 mod witness;
 
 use super::schedule::{
-    Action, Class, Interface, Latency, Link, Plan, Recipient, SEED_MAX, Settings, Step, Variation,
+    Action, Class, Latency, Link, Plan, Recipient, SEED_MAX, Settings, Step, Variation,
 };
 use super::topology;
 use super::topology::FixedTopology;
@@ -34,13 +34,10 @@ const WITNESS_STREAM: u64 = 18;
 const OUTAGE_STREAM: u64 = 19;
 const FEW_FAULTS_STREAM: u64 = 20;
 const FAULT_SELECTION_STREAM: u64 = 21;
-const INTERFACE_STREAM: u64 = 22;
 const ROLLBACK_STREAM: u64 = 23;
 const DEGRADATION_STREAM: u64 = 24;
 const SPREAD_STREAM: u64 = 25;
 
-/// One in this many seeds drives the Raft core through its deprecated calls.
-const RELEASED_INTERFACE_ONE_IN: u64 = 16;
 /// The shortest disk job of an adversarial run, in microseconds.
 const ADVERSARIAL_DISK_MICROS_MIN: u64 = 1;
 
@@ -63,13 +60,9 @@ impl Plan {
         plan.varied(mode)
     }
 
-    /// Gives some plans the released interface and, within the fault model, wide-area links,
-    /// reverted disks, adversarial timing and outages.
+    /// Within the fault model, gives some plans wide-area links, reverted disks, adversarial timing
+    /// and outages.
     fn varied(mut self, mode: Mode) -> Self {
-        if Random::new(self.settings.seed, INTERFACE_STREAM).one_in(RELEASED_INTERFACE_ONE_IN) {
-            self.settings.interface = Interface::Released;
-        }
-
         if mode == Mode::Within {
             wide_area::vary(&mut self);
             rollbacks::add(&mut self);

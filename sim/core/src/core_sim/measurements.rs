@@ -2,7 +2,6 @@
 //! Until the faults end, some measurements are wrong.
 
 use super::Simulation;
-use super::schedule::Interface;
 use crate::common::units::MILLISECOND;
 use holm_raft_core::Input;
 use std::collections::BTreeMap;
@@ -20,8 +19,7 @@ impl Simulation {
         // Only the members that adapt to their links have a priority.
         let member = &self.members[member_idx];
         let is_adaptive = member.own_settings.priority.is_some();
-        let is_released = self.plan.settings.interface == Interface::Released;
-        if !member.ticks.is_multiple_of(INTERVAL_TICKS) || (is_released && !is_adaptive) {
+        if !member.ticks.is_multiple_of(INTERVAL_TICKS) {
             return;
         }
 
@@ -34,9 +32,6 @@ impl Simulation {
         }
 
         self.report_links(member_idx, 1);
-        if is_released {
-            self.copy_announcements(member_idx);
-        }
     }
 
     /// Reports a member's links to its core, with round-trip times multiplied by `error_factor`.
@@ -58,20 +53,5 @@ impl Simulation {
         }
 
         self.members[member_idx].handle(Input::Links(links));
-    }
-
-    /// Gives a member the announcements of its adaptive peers. This is for runs with the deprecated
-    /// calls, which have no connections to carry them.
-    fn copy_announcements(&mut self, member_idx: usize) {
-        for peer_idx in (0..self.members.len()).filter(|peer_idx| *peer_idx != member_idx) {
-            let peer = &self.members[peer_idx];
-            let announces = peer.own_settings.priority.is_some()
-                && self.network.measure(self.now, member_idx, peer_idx).is_some();
-            let running = peer.running.as_ref().filter(|_| announces);
-
-            let from = peer.me.node;
-            let announcement = running.map(|running| running.raft.announcement());
-            self.members[member_idx].handle(Input::Announcement { from, announcement });
-        }
     }
 }

@@ -8,7 +8,6 @@ mod metadata;
 mod observed;
 mod power;
 mod recovery;
-mod released;
 mod running;
 mod stale_history;
 
@@ -326,7 +325,6 @@ impl Member {
         let Some(running) = &mut self.running else { return };
         self.ticks += 1;
         running.raft.step(Input::Tick { now });
-        self.own_settings.tick(&running.raft);
         self.handovers.tick(&running.raft);
     }
 

@@ -8,7 +8,7 @@ use super::faults::RESTART_DELAY;
 use super::member::Image;
 use super::packet::Packet;
 use super::schedule::Action;
-use super::schedule::{Interface, Plan};
+use super::schedule::Plan;
 use super::{InTransit, SimEvent, Simulation};
 use crate::checkers::durable::Crash;
 use crate::checkers::replication::is_quorum;
@@ -41,7 +41,7 @@ impl Rollbacks {
         let has_fault =
             plan.steps.iter().any(|(_, step)| matches!(step.action, Action::RevertDisk { .. }));
         Self {
-            is_planned: has_fault && plan.settings.interface == Interface::Current,
+            is_planned: has_fault,
             images: BTreeMap::new(),
             last_old_packet: vec![0; plan.islands.len()],
         }

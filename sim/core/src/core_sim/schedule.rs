@@ -15,16 +15,18 @@ use crate::common::schedule::settings::AnySettings;
 use crate::common::schedule::{Site, step, summarize};
 use crate::{Outcome, Schedule, ShrinkProgress, Shrunk, TextError, shrink_with_progress};
 pub use action::{Action, Members, Recipient};
-pub use settings::{Fidelity, Interface, Latency, SEED_MAX, Settings, Variation};
+pub use settings::{Fidelity, Latency, SEED_MAX, Settings, Variation};
 
 pub type Step = step::Step<Action>;
 
 /// A complete description of one run of the core simulator.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Plan {
+    /// The settings of the members, the network and the disks.
     pub settings: Settings,
     /// The island (group of members on one network) of each member.
     pub islands: Vec<Site>,
+    /// The links between members.
     pub links: Vec<Link>,
     /// The steps in time order, each with its time in microseconds.
     pub steps: Vec<(u64, Step)>,
@@ -81,17 +83,6 @@ impl Plan {
     }
 }
 
-impl Settings {
-    /// Returns the setting with this key, if the shrinker changes it.
-    pub(crate) fn shrinkable_value(&mut self, key: &str) -> Option<&mut u64> {
-        match key {
-            "seed" => Some(&mut self.seed),
-            "faults_end" => Some(&mut self.faults_end),
-            _ => None,
-        }
-    }
-}
-
 impl ScheduleFile for Plan {
     fn parse(text: &str) -> Result<Self, TextError> {
         Self::parse(text)
@@ -139,7 +130,11 @@ impl Schedule for Plan {
     }
 
     fn value(&mut self, key: &str) -> Option<&mut u64> {
-        self.settings.shrinkable_value(key)
+        match key {
+            "seed" => Some(&mut self.settings.seed),
+            "faults_end" => Some(&mut self.settings.faults_end),
+            _ => None,
+        }
     }
 
     fn disable(&mut self, key: &str) {

@@ -7,7 +7,7 @@
 
 use super::generate::wide_area::SLOWDOWN_FACTOR;
 use super::member::Member;
-use super::schedule::{Action, Class, Interface, Plan, SEED_MAX, Settings, Step, Variation};
+use super::schedule::{Action, Class, Plan, SEED_MAX, Settings, Step, Variation};
 use super::{Mode, Outcome, Simulation, Tracing};
 use crate::common::random::Random;
 use crate::common::schedule::actions::AnyAction;
@@ -133,13 +133,6 @@ impl Search {
     /// Replaces the faults and operator actions in a random time span of `plan` with those of
     /// `other`.
     fn splice(&mut self, plan: &mut Plan, other: &Plan) {
-        // The deprecated calls lack the announcements that some outages need.
-        if plan.settings.interface == Interface::Released
-            && other.settings.interface == Interface::Current
-        {
-            return;
-        }
-
         let end = plan.settings.faults_end;
         let from = self.random.below(end);
         let length = self.random.between(100 * MILLISECOND, 2 * SECOND);

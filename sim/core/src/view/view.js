@@ -512,11 +512,11 @@ const lines = byId("trace")
   .split("\n")
   .map((line) => JSON.parse(line));
 
-// A trace has the released keywords of some actions. Show those that schedules have.
+// A trace has the older keywords of some actions. Show those that schedules have.
 const classes = JSON.parse(byId("classes").textContent);
-for (const [current, released] of JSON.parse(byId("renamed").textContent)) {
-  classes[current] = classes[released];
-  for (const line of lines) if (line.what === released) line.what = current;
+for (const [current, older] of JSON.parse(byId("renamed").textContent)) {
+  classes[current] = classes[older];
+  for (const line of lines) if (line.what === older) line.what = current;
 }
 
 if (lines[0].world === "protocol") {

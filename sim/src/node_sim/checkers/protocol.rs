@@ -14,13 +14,8 @@ impl RunState for Protocol {}
 /// Creates the checkers of a run with this fault mode.
 pub(crate) fn begin(mode: Mode) {
     let exceeds_drift = mode == Mode::BeyondDrift;
-    let run = Assumptions {
-        lacks_reports: false,
-        lacks_pre_vote: false,
-        drift: DRIFT,
-        exceeds_drift,
-        implicit_promise: 0,
-    };
+    let run =
+        Assumptions { lacks_pre_vote: false, drift: DRIFT, exceeds_drift, implicit_promise: 0 };
     Protocol::with(|protocol| *protocol = Protocol::new(run));
 }
 

@@ -10,7 +10,7 @@ use crate::common::schedule::actions::AnyAction;
 use crate::common::schedule::deviation::{self, Deviations};
 use crate::common::schedule::step::Step;
 use crate::trace::{Trace, TraceEvent};
-use holm_sim_core::compat::reports::reported_keyword;
+use holm_sim_core::trace::keywords::reported_keyword;
 use std::fmt::Display;
 use std::rc::Rc;
 use std::time::Duration;

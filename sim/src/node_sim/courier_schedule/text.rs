@@ -45,7 +45,7 @@ impl Plan {
     pub(crate) fn parse(text: &str) -> Result<Self, TextError> {
         let file = FORMAT.read(text)?;
         if file.version < FORMAT.worded_version {
-            return Self::from_old_file(&file);
+            return Self::parse_numeric(&file);
         }
 
         let mut plan = Self::default();

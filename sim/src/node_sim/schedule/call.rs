@@ -36,7 +36,6 @@ macro_rules! call_kinds {
     };
 }
 
-// The released `Plan` stores a kind by its position, so new kinds go last.
 call_kinds! {
     "propose" Propose,
     "propose-many" ProposeMany,
@@ -118,6 +117,14 @@ impl Call {
             timeout: action.field("timeout"),
             api: action.get("api").map_or(BatchApi::Node, BatchApi::from_value),
         })
+    }
+
+    /// Returns the arguments of a call from [`Call::of`] as the two numbers that traces have.
+    #[cfg(madsim)]
+    pub(crate) fn key_and_value(self) -> (u64, u64) {
+        // A kind has at most one term of each sum.
+        let key = self.key + self.offset + self.timeout.unwrap_or(0) + self.api as u64;
+        (key, self.value + self.seed + self.count)
     }
 
     pub(crate) fn action(self) -> Action {

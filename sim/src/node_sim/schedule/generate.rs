@@ -115,7 +115,7 @@ impl Plan {
         Self { settings, places, closed, qualities: Vec::new(), steps: Vec::new() }
     }
 
-    /// Adds the conditions and the steps that a released plan can't express.
+    /// Adds the optional conditions and features that the seed selects, with their steps.
     pub(crate) fn with_random_conditions(mut self) -> Self {
         if self.settings.mode != Mode::Within {
             return self;

@@ -9,11 +9,10 @@
 //! at 1.2s power-cut member=leader until=progress
 //! ```
 
-use super::removed::RemovedSettings;
 use super::{Directed, Place, Plan, Quality, Settings};
 use crate::common::schedule::cluster::{self, FROM, ID, ISLAND, JITTER, LATENCY, MemberLines, TO};
 use crate::common::schedule::settings::AnySettings;
-use crate::common::schedule::text::{Format, Pairs, step_line};
+use crate::common::schedule::text::{File, Format, Pairs, step_line};
 use crate::common::schedule::value::{FieldType, Notation, Unit};
 use crate::common::schedule::{Site, TextError};
 
@@ -67,14 +66,16 @@ impl Plan {
 
     /// Parses and validates a schedule file of any version.
     pub(crate) fn parse(text: &str) -> Result<Self, TextError> {
-        let mut file = FORMAT.read(text)?;
-        if file.version < FORMAT.worded_version {
-            return Self::from_old_file(&file);
+        let file = FORMAT.read(text)?;
+        if file.version < FORMAT.version {
+            return Self::parse_older(file);
         }
+        Self::parse_worded(&file)
+    }
 
+    /// Parses and validates a file with words and units.
+    pub(crate) fn parse_worded(file: &File<'_>) -> Result<Self, TextError> {
         let is_latest = file.version == FORMAT.version;
-        let removed =
-            if is_latest { RemovedSettings::default() } else { RemovedSettings::take(&mut file)? };
 
         let mut plan = Self::default();
         file.parse_settings(&mut plan.settings)?;
@@ -88,8 +89,6 @@ impl Plan {
             file.apply_defaults(&mut plan.settings, &defaults, &["exact", "faults_end"]);
         }
         plan.validate().map_err(|problem| file.locate(problem))?;
-
-        removed.convert(&mut plan);
         Ok(plan)
     }
 

@@ -10,7 +10,6 @@ use crate::common::excuse::Excuse;
 use crate::common::random::Random;
 use crate::common::schedule::Mode;
 use crate::common::schedule::deviation;
-use crate::compat::targets::CLIENTS;
 use crate::node_sim::checkers::initial_version;
 use crate::node_sim::checkers::log_time;
 use crate::node_sim::checkers::outcomes;
@@ -36,6 +35,9 @@ use std::ops::RangeInclusive;
 use std::rc::Rc;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, sleep_until};
+
+/// The target of this file's log lines, which is part of each seed's trace.
+const LOG_TARGET: &str = "holm_sim::node_sim::clients";
 
 /// The histories and counters that all clients of a run share.
 #[derive(Default)]
@@ -623,7 +625,7 @@ pub(crate) fn check_error_in(disturbances: &Disturbances, client: u64, member: u
         _ => false,
     };
 
-    tracing::debug!(target: CLIENTS, client, member, %error, "not answered");
+    tracing::debug!(target: LOG_TARGET, client, member, %error, "not answered");
     ensure(is_expected, EXPECTED_ERRORS, || {
         format!("member {member} responded to client {client}, without a cause: {error}")
     });

@@ -13,7 +13,6 @@ use crate::common::excuse::Excuse;
 use crate::common::random::Random;
 use crate::common::restart_states::Found;
 use crate::common::schedule::Mode;
-use crate::compat::targets::PROCESS;
 use crate::node_sim::checkers::{committed_log, restarts};
 use crate::node_sim::context::cluster::record_down;
 use crate::node_sim::context::conditions::{is_witness, uses_databases, uses_store};
@@ -36,6 +35,9 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
+
+/// The target of this file's log lines, which is part of each seed's trace.
+const LOG_TARGET: &str = "holm_sim::node_sim::process";
 
 /// The number of times that a run may start the wrong state machine.
 const OTHER_PROGRAM_STARTS_MAX: u64 = 4;
@@ -324,7 +326,7 @@ impl MemberState {
         if !is_expected && !error.to_string().contains(database::CRASH) {
             report!(NAME, "member {} can't be started: {error}", self.node);
         }
-        tracing::info!(target: PROCESS, node = self.node, %error, "not opened");
+        tracing::info!(target: LOG_TARGET, node = self.node, %error, "not opened");
     }
 }
 

@@ -178,8 +178,7 @@ impl Validator {
         let term = before.status.term;
         let index = before.status.last.index.max(before.lost.index).next();
 
-        let stops = self.assumptions.lacks_reports
-            || view.is_stopped_by((term, index))
+        let stops = view.is_stopped_by((term, index))
             || Excuse::ManyTerms.applies_if(self.spec.members[me].past.len() > PAST_TERMS_MAX);
         self.require(me, stops, "a new term hides no loss in an earlier one", || {
             format!("would not notice that it has lost index {index} in term {term}")

@@ -8,7 +8,7 @@ use crate::common::units::MILLISECOND;
 use holm_raft_core::probe::{self, Variables, View};
 use holm_raft_core::{Ballot, Body, Boot, Cause, EntryId, Index, Input, MemberId, Message};
 use holm_raft_core::{NodeId, Outbound, RequestNumber};
-use holm_spec::{Action, Guard, Id, Role};
+use holm_spec::{Action, Id, Role};
 
 pub(super) type ReadId = (MemberId, Boot, RequestNumber);
 
@@ -134,7 +134,7 @@ impl Validator {
         let number = RequestNumber(u64::MAX);
         copy.step(Input::ReadByLease { number, now });
         match Outputs::in_outbox(View(&copy)).reads.last() {
-            Some(&(read, Some(index))) if read == number => self.lease_read(me, view, now, index),
+            Some(&(read, Some(index))) if read == number => self.lease_read(me, now, index),
             _ => Ok(()),
         }
     }
@@ -198,7 +198,7 @@ impl Validator {
             match (index, input, self.processes[me].arrivals.remove(&read)) {
                 (None, ..) => {}
                 (Some(index), Some(Trigger::LeaseRead(current, now)), _) if current == number => {
-                    self.lease_read(me, view, now, index)?;
+                    self.lease_read(me, now, index)?;
                 }
                 (Some(index), _, Some(arrival)) => self.take(me, Action::Read(arrival, index.0))?,
                 (Some(index), _, None) => {
@@ -252,7 +252,7 @@ impl Validator {
     }
 
     /// Validates a lease read at `index`. `now` is the leader's clock reading, in milliseconds.
-    fn lease_read(&mut self, me: Id, view: View<'_>, now: u64, index: Index) -> Check {
+    fn lease_read(&mut self, me: Id, now: u64, index: Index) -> Check {
         /// Each of two clock readings is rounded down to a millisecond.
         const ROUNDING_MILLIS: u64 = 2;
 
@@ -268,17 +268,7 @@ impl Validator {
             action.describe()
         })?;
 
-        // If members exchange no promises, the latest leader's lease may rely on earlier voters.
-        let term = self.spec.members[me].state.term;
-        let is_latest = self.spec.leaderships.keys().all(|other| *other <= term);
-        self.take(me, action.clone()).or_else(|violation| match view.promise() {
-            None if is_latest => {
-                let guards = [Guard::LeaseOfCurrentVoters];
-                self.take_without(me, &action, &guards, Excuse::LeaseWithoutPromises)
-                    .map_err(|_| violation)
-            }
-            _ => Err(violation),
-        })
+        self.take(me, action)
     }
 
     /// Validates a message that the driver passes to the network.

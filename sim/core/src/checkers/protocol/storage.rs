@@ -67,7 +67,8 @@ impl Validator {
     /// Checks that a restarted member refuses to vote for as long as a lease may rely on it.
     fn restore_promise(&mut self, me: Id, view: View<'_>) -> Check {
         // The record is only as good as the time for which the new process refuses to vote.
-        let wait = self.real_time(view, view.promise().map_or(0, |(_, ticks)| ticks));
+        let (_, earlier_ticks) = view.promise();
+        let wait = self.real_time(view, earlier_ticks);
         let recorded = self.spec.members[me].recorded_promise.max(self.promise(view)).min(wait);
         self.take(me, Action::RecordPromise(recorded.max(self.assumptions.implicit_promise)))?;
 
@@ -92,7 +93,8 @@ impl Validator {
     /// Returns the longest time, in microseconds, for which the member may promise a leader not to
     /// vote. A member keeps such a promise for only one election timeout.
     pub(super) fn promise(&self, view: View<'_>) -> Time {
-        let stated = view.promise().map_or(0, |(millis, _)| millis * MILLISECOND);
+        let (millis, _) = view.promise();
+        let stated = millis * MILLISECOND;
         let kept = self.real_time(view, view.config().election_ticks);
         stated.min(kept).max(self.assumptions.implicit_promise)
     }

@@ -16,8 +16,6 @@ use std::collections::{BTreeMap, BTreeSet};
 /// The conditions of a run.
 #[derive(Clone, Copy, Default)]
 pub struct Assumptions {
-    /// Whether the members run without the reports that reveal a rollback.
-    pub lacks_reports: bool,
     pub lacks_pre_vote: bool,
     /// The bound on the rate error of all clocks, in thousandths.
     pub drift: u64,
@@ -89,9 +87,6 @@ pub(super) const fn entry(id: EntryId) -> Entry {
 impl Validator {
     pub(super) fn new(assumptions: Assumptions) -> Self {
         let mut spec = Cluster::default();
-        if assumptions.lacks_reports {
-            spec.disabled.extend(Guard::OF_REPORTS);
-        }
         if assumptions.lacks_pre_vote {
             spec.disabled.push(Guard::CampaignNeedsPreVotes);
         }

@@ -299,27 +299,26 @@ impl<P: Schedule> Shrinker<'_, P> {
 mod tests {
     use super::*;
     use crate::core_sim;
-    use crate::core_sim::plan::Plan;
-    use crate::core_sim::{Mode, Tracing};
+    use crate::core_sim::{Mode, Plan, Tracing};
 
     #[test]
     fn progress_each_try_is_reported() {
         let (mut plan, mut reports) = (Plan::generate(7, Mode::Within), Vec::new());
         // Without time to recover, every schedule fails.
-        plan.settings.patience = 0;
-        let run = |plan| core_sim::replay(plan, Tracing::Off);
+        plan.settings.recovery_timeout = 0;
+        let run = |plan| core_sim::run_plan(plan, Tracing::Off);
         let shrunk = shrink_with_progress(&run, &plan, 8, &mut |it| reports.push(it));
         assert_eq!(shrunk.expect("the plan fails").tried, 8);
         assert!(reports.iter().map(|report| report.tried).eq(0..8), "{reports:?}");
-        assert_eq!(reports[0].actions, plan.happenings.len());
+        assert_eq!(reports[0].actions, plan.steps.len());
         assert!(reports[7].actions < reports[0].actions / 2, "{reports:?}");
     }
 
     #[test]
     fn late_and_unsorted_actions_shrink() {
         let mut plan = Plan::generate(1, Mode::Within);
-        let action = plan.happenings[0].1.clone();
-        plan.happenings = [9_000_000, 1_000].map(|time| (time, action.clone())).into();
+        let action = plan.steps[0].1.clone();
+        plan.steps = [9_000_000, 1_000].map(|time| (time, action.clone())).into();
         plan.settings.faults_end = 1_000;
         let mut outcome = core_sim::run(1, Mode::Within, Tracing::Off);
         outcome.violation = Some(crate::Violation { checker: "test", says: String::new() });
@@ -333,7 +332,7 @@ mod tests {
             other_seeds: 0,
         };
         shrinker.close_gaps(&mut plan);
-        let times: Vec<u64> = plan.happenings.iter().map(|(time, _)| *time).collect();
+        let times: Vec<u64> = plan.steps.iter().map(|(time, _)| *time).collect();
         assert_eq!((times, plan.settings.faults_end), (vec![MIN_GAP_MICROS, 0], 0));
     }
 }

@@ -132,13 +132,6 @@ impl File<'_> {
         Ok(all)
     }
 
-    /// Gives the steps of a file with only numbers their lines, which correspond one to one.
-    pub fn assign_lines<A>(&self, steps: &mut [(u64, Step<A>)]) {
-        for ((_, step), (line, _)) in steps.iter_mut().zip(self.beginning_with("at")) {
-            step.line = SourceLine(Some(*line));
-        }
-    }
-
     /// Finds the line of a problem. A problem without a line of its own gets the last one.
     pub fn locate(&self, problem: Problem) -> TextError {
         let found = match problem.item {

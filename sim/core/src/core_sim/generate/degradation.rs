@@ -8,7 +8,7 @@
 use super::{DEGRADATION_STREAM, long_faults, slow_disks, spread, stuck_leaders};
 use crate::common::random::Random;
 use crate::common::schedule::Mode;
-use crate::core_sim::schedule::{Interface, Plan};
+use crate::core_sim::schedule::Plan;
 
 // The draws are independent, so a plan may get several degradations.
 const SLOW_DISKS_ONE_IN: u64 = 32;
@@ -24,9 +24,9 @@ const BENCHMARK_CLIENTS: u64 = 24;
 const BENCHMARK_SNAPSHOT_ENTRIES_MIN: u64 = 2 * BENCHMARK_CLIENTS;
 
 impl Plan {
-    /// Adds the degradations that the plan's seed selects. A released plan can't express them.
+    /// Adds the degradations that the plan's seed selects.
     pub fn degraded(mut self) -> Self {
-        if self.settings.mode != Mode::Within || self.settings.interface == Interface::Released {
+        if self.settings.mode != Mode::Within {
             return self;
         }
 

@@ -2,7 +2,7 @@
 
 use super::ROLLBACK_STREAM;
 use crate::common::random::Random;
-use crate::core_sim::schedule::{Action, Interface, Plan};
+use crate::core_sim::schedule::{Action, Plan};
 
 /// The share of the plans that revert single disks.
 const ROLLBACKS_ONE_IN: u64 = 4;
@@ -14,10 +14,6 @@ const STALE_HISTORY_ONE_IN: u64 = 5;
 
 /// Adds the steps, which the caller must sort.
 pub(super) fn add(plan: &mut Plan) {
-    if plan.settings.interface == Interface::Released {
-        return;
-    }
-
     let random = &mut Random::new(plan.settings.seed, ROLLBACK_STREAM);
     if random.one_in(ROLLBACKS_ONE_IN) {
         for _ in 0..random.between(1, ROLLBACKS_MAX) {

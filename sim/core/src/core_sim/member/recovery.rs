@@ -7,7 +7,7 @@
 
 use super::observed::ObservedRaft;
 use super::running::{Running, RunningParts};
-use super::{Member, StopReason, options, released, stale_history};
+use super::{Member, StopReason, options, stale_history};
 use crate::checkers::durable::{Crash, Opened, Tail};
 use crate::checkers::log_model::LogModel;
 use crate::checkers::protocol::Protocol;
@@ -18,7 +18,7 @@ use crate::common::random::Random;
 use crate::common::restart_states::Found;
 use crate::common::units::MILLISECOND;
 use crate::core_sim::network;
-use crate::core_sim::schedule::{Interface, Settings, Variation};
+use crate::core_sim::schedule::{Settings, Variation};
 use holm_raft_core as raft;
 use holm_raft_core::probe::{Probe, View};
 use holm_raft_core::{Boot, Entry, EntryId, Index, Input, NodeId, Raft, Restored, Stored, Switch};
@@ -137,29 +137,18 @@ impl Member {
         protocol: &Rc<RefCell<Protocol>>,
     ) -> Result<ObservedRaft, StopReason> {
         let config = self.config(&self.own_settings.settings, seed);
-        let interface = self.own_settings.settings.interface;
-        let raft = match interface {
-            Interface::Current => {
-                let mut stored = Stored::new(restored, self.metadata.borrow().load());
-                if let Some(commit_hint) = commit_hint {
-                    commit_hint.restore(&mut stored);
-                }
+        let start = |stored| Raft::start(config.clone(), stored).expect("the settings are valid");
 
-                let start =
-                    |stored| Raft::start(config.clone(), stored).expect("the settings are valid");
-                if std::mem::take(&mut self.metadata.borrow_mut().has_stale_history)
-                    && let Some(history) = stale_history::forge(&start(stored.clone()), seed)
-                {
-                    stored.metadata.history = history;
-                }
-                start(stored)
-            }
-            Interface::Released => {
-                let own = &mut self.own_settings;
-                let record = own.is_varied.then_some(&mut own.recorded_millis);
-                released::start(config, restored, commit_hint, record)
-            }
-        };
+        let mut stored = Stored::new(restored, self.metadata.borrow().load());
+        if let Some(commit_hint) = commit_hint {
+            commit_hint.restore(&mut stored);
+        }
+        if std::mem::take(&mut self.metadata.borrow_mut().has_stale_history)
+            && let Some(history) = stale_history::forge(&start(stored.clone()), seed)
+        {
+            stored.metadata.history = history;
+        }
+        let raft = start(stored);
 
         let keeps_alarm = !self.has_stored_alarm() || View(&raft).variables().is_withdrawn;
         ensure(keeps_alarm.into(), "an alarm outlives a restart", || {
@@ -167,7 +156,7 @@ impl Member {
         })?;
 
         let arrivals = Rc::clone(&self.arrivals);
-        let mut raft = ObservedRaft { raft, interface, protocol: Rc::clone(protocol), arrivals };
+        let mut raft = ObservedRaft { raft, protocol: Rc::clone(protocol), arrivals };
         raft.observe(Probe::Started { raft: &raft, is_witness: self.is_witness });
 
         if let Some(ticks) = self.own_settings.settings.election_spread() {
@@ -428,13 +417,8 @@ impl RepairOffer<'_> {
 #[derive(Default)]
 pub(in crate::core_sim) struct MemberSettings {
     pub(in crate::core_sim) settings: Settings,
-    /// Whether the member has settings of its own. On the released interface, only such a member
-    /// exchanges lease promises.
-    is_varied: bool,
     /// The member's priority, if the member adapts to its links.
     pub(in crate::core_sim) priority: Option<u8>,
-    /// On the released interface, the durable record of the longest lease promise.
-    recorded_millis: u64,
 }
 
 impl MemberSettings {
@@ -452,11 +436,11 @@ impl MemberSettings {
 
         // One member in six keeps the plan's settings, and does not adapt to its links.
         let is_left_out = Random::new(plan.seed, PROMISE_STREAMS + node.0).one_in(6);
-        self.is_varied =
+        let is_varied =
             plan.variation() >= Variation::Settings && (plan.is_wide_area() || !is_left_out);
-        self.priority = (self.is_varied && plan.variation() >= Variation::Adaptive)
+        self.priority = (is_varied && plan.variation() >= Variation::Adaptive)
             .then(|| Random::new(seed, PRIORITY_STREAM).pick(&PRIORITIES));
-        if !self.is_varied {
+        if !is_varied {
             return;
         }
 
@@ -482,14 +466,6 @@ impl MemberSettings {
             &mut settings.snapshot_chunk_bytes,
         ] {
             *value *= random.pick(&LIMIT_FACTORS);
-        }
-    }
-
-    /// Lowers the recorded lease promise to the current process's value, once any promise from
-    /// before the restart has expired.
-    pub(super) fn tick(&mut self, raft: &Raft) {
-        if self.is_varied && !raft.keeps_earlier_promise() {
-            self.recorded_millis = raft.promise_millis();
         }
     }
 }

@@ -14,7 +14,6 @@ use crate::checkers::{Checkers, ensure};
 use crate::common::machine::Command;
 use crate::common::random::Random;
 use crate::core_sim::guest::{GuestApplied, GuestFactory, GuestState};
-use crate::core_sim::schedule::Interface;
 use crate::core_sim::schedule::{Settings, Variation};
 use bytes::Bytes;
 pub(in crate::core_sim) use compaction::{Compaction, SavedSnapshot};
@@ -485,8 +484,7 @@ impl Running {
     /// Whether to wait for a job that creates the write's files, as the real driver does. Otherwise
     /// the log creates them, or reports why it can't.
     fn should_defer(&self, persist: &Persist) -> bool {
-        let can_defer = self.raft.interface == Interface::Current && !self.is_simplified();
-        can_defer
+        !self.is_simplified()
             && !self.has_failed_reservation
             && !self.wal.has_capacity_for(&Batch::from(persist))
     }

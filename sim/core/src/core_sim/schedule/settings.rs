@@ -17,9 +17,6 @@ settings! {
     /// Whether each step happens as written or fails the run. Otherwise the simulator skips or
     /// alters the steps that the cluster might not survive.
     exact: bool = false;
-    /// The calls through which members drive the Raft core. `released` selects the deprecated
-    /// calls, with which members exchange no reports.
-    interface: Interface = Interface::Current;
     /// How closely the simulated driver follows the real one. `simplified` is the driver of version
     /// 2, without commit hints, fast opening or salvage.
     fidelity: Fidelity = Fidelity::Full;
@@ -112,19 +109,6 @@ settings! {
     slow_leader: u64 = 0, Micros in 0..=10_000_000;
 }
 
-/// The calls through which members drive the Raft core.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Interface {
-    Current,
-    /// The deprecated calls, with which members exchange no reports.
-    Released,
-}
-
-words!(Interface {
-    "current" => Interface::Current,
-    "released" => Interface::Released,
-});
-
 /// How the members of a run differ. Each level includes the previous ones.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Variation {
@@ -203,7 +187,6 @@ impl Settings {
             if self.check_quorum { (self.election_ticks - 2) * self.tick } else { 0 };
 
         Assumptions {
-            lacks_reports: self.interface == Interface::Released,
             lacks_pre_vote: !self.pre_vote,
             drift: self.drift,
             exceeds_drift: self.mode == Mode::BeyondDrift,

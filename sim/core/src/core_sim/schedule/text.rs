@@ -91,10 +91,11 @@ impl Plan {
 
     /// Like [`parse`](Self::parse), but also accepts the settings that Holm's core refuses.
     pub fn parse_for_any_protocol(text: &str) -> Result<Self, TextError> {
-        let file = FORMAT.read(text)?;
+        let mut file = FORMAT.read(text)?;
         if file.version < FORMAT.worded_version {
-            return Self::from_old_file(&file, text);
+            return Self::parse_numeric(&file);
         }
+        file.remove_interface()?;
 
         let mut plan = Self::default();
         file.parse_settings(&mut plan.settings)?;

@@ -3,12 +3,11 @@
 //! Each such setting becomes random steps of its feature. It adds nothing to a single scenario, and
 //! `events` adds nothing to a run of the store. `scenario long-faults` means `mixed`.
 
-use super::generate::features::Feature;
-use super::{Action, Plan, streams};
 use crate::common::random::Random;
 use crate::common::schedule::TextError;
 use crate::common::schedule::text::File;
 use crate::common::schedule::value::{FieldType, Notation};
+use crate::node_sim::schedule::{Action, Feature, Plan, streams};
 use std::collections::BTreeMap;
 
 const FEATURES: [(&str, Feature); 4] = [
