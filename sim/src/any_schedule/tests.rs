@@ -87,6 +87,13 @@ fn node_plan_with_fewer_members_is_valid() {
 }
 
 #[test]
+fn one_node_seed_in_13_loses_a_file() {
+    let plans = (0..650).map(|seed| AnySchedule::node(seed, Mode::Within));
+    let count = plans.filter(|plan| plan.text().contains(" lose-file ")).count();
+    assert!((35..=65).contains(&count), "{count}");
+}
+
+#[test]
 fn courier_plans_have_each_action_and_allow_one_member() {
     let mut keywords = BTreeSet::new();
     for plan in (0..30).map(courier_schedule::Plan::generate) {

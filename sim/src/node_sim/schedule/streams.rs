@@ -28,6 +28,7 @@ pub(crate) const STATE_FAULTS: u64 = 80;
 pub(crate) const RETRIES_AND_SCARCITY: u64 = 90;
 pub(crate) const ENUMERATION: u64 = 91;
 pub(crate) const BATCHERS: u64 = 95;
+pub(crate) const LOST_FILES: u64 = 96;
 pub(crate) const COURIER_PLAN: u64 = 201;
 
 /// The streams that are used only while a plan runs.

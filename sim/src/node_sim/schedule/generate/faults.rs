@@ -83,9 +83,10 @@ pub(super) fn random_faults(
 }
 
 impl Plan {
-    /// Adds corruptions of the log, and crashes between the steps of disk operations.
+    /// Adds corruptions of the log, lost files, and crashes between the steps of disk operations.
     pub(super) fn add_corruptions_and_crashes(&mut self, random: &mut Random) {
         const EARLIEST_MICROS: u64 = 1_000_000;
+        const LOST_FILE_ONE_IN: u64 = 13;
 
         let isolate = |member, lasting| Action::Isolate { member, lasting };
         let kill = |member, lasting| Action::Kill { member, lasting };
@@ -106,6 +107,14 @@ impl Plan {
             let member = random.between(1, self.founders());
             let time = random.between(EARLIEST_MICROS, self.settings.faults_end);
             self.add(time, Action::CorruptLog { member });
+        }
+
+        // A stream of its own leaves the plans of all other seeds as they are.
+        let random = &mut Random::new(self.settings.seed, streams::LOST_FILES);
+        if random.one_in(LOST_FILE_ONE_IN) {
+            let member = random.between(1, self.founders());
+            let time = random.between(EARLIEST_MICROS, self.settings.faults_end);
+            self.add(time, Action::LoseFile { member });
         }
     }
 
