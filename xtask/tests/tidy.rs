@@ -38,7 +38,7 @@ const CRATES: [(&str, &[&str]); 17] = [
     ("sim/core", &["node/picture", "node/topology", "node/version", "sim/spec", "wal"]),
     ("sim", &["node/runtime", "sim/core"]),
     ("benches", &["node"]),
-    ("xtask", &[]),
+    ("xtask", &["node/picture"]),
 ];
 
 /// The modules in a directory, from top to bottom. A layer may import only from the layers below.

@@ -9,3 +9,9 @@
 pub const SCRIPT: &str = include_str!("picture.js");
 /// The style sheet for the diagram, including the color scheme of the pages.
 pub const STYLE: &str = include_str!("picture.css");
+
+/// Escapes text for the content of an HTML or SVG element. It is not fit for an attribute.
+#[must_use]
+pub fn escape_html(text: &str) -> String {
+    text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;")
+}

@@ -8,6 +8,8 @@ use crate::common::schedule::Class;
 use crate::trace::keywords::RENAMED;
 use crate::trace::{TraceError, check};
 use holm_picture as picture;
+#[doc(hidden)]
+pub use holm_picture::escape_html;
 use serde_json::{Value, json};
 
 const TEMPLATE: &str = include_str!("view/page.html");
@@ -84,10 +86,6 @@ fn text(value: &Value) -> &str {
 /// Escapes JSON for a `<script>` element, so that it cannot close the element or open a comment.
 fn escape_script(json: &str) -> String {
     json.replace('<', "\\u003c")
-}
-
-fn escape_html(text: &str) -> String {
-    text.replace('&', "&amp;").replace('<', "&lt;")
 }
 
 /// Returns the name by which the viewer's script knows a class of actions.

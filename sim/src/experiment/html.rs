@@ -4,6 +4,7 @@ use super::plot::{self, Line, Point};
 use super::report::{Distribution, Metric, Report, Series, Statistic};
 use super::scenario::Choice;
 use super::statistics::Estimate;
+use holm_sim_core::view::escape_html;
 
 const STYLE: &str = "body{font:15px/1.5 sans-serif;max-width:68em;margin:2em auto;padding:0 1em;\
     color:#111;background:#fff}svg{vertical-align:top;margin:1em 0;max-width:100%;height:auto}\
@@ -12,10 +13,6 @@ const STYLE: &str = "body{font:15px/1.5 sans-serif;max-width:68em;margin:2em aut
     td,th{padding:.2em .7em;text-align:right;border-bottom:1px solid #ddd}\
     td:first-child,th:first-child{text-align:left}";
 const PERCENT_MAX: f64 = 100.0;
-
-pub(super) fn escape(text: &str) -> String {
-    text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;")
-}
 
 /// Renders the page: the description, a section per metric, the seeds and the experiment file.
 pub(super) fn render(report: &Report) -> String {
@@ -26,11 +23,11 @@ pub(super) fn render(report: &Report) -> String {
     let remarks = report.remarks.iter().map(|remark| format!("{remark}."));
     let introduction = paragraphs.map(str::to_owned).chain(notes).chain(remarks);
     let introduction: Vec<_> =
-        introduction.map(|text| format!("<p>{}</p>\n", escape(&text))).collect();
+        introduction.map(|text| format!("<p>{}</p>\n", escape_html(&text))).collect();
 
     let sections: Vec<_> = report.metrics.iter().map(|metric| section(report, metric)).collect();
     let seeds = report.series.iter().map(|Series { label, seeds, .. }| {
-        format!("<li>{}: seeds {} to {}\n", escape(label), seeds.start(), seeds.end())
+        format!("<li>{}: seeds {} to {}\n", escape_html(label), seeds.start(), seeds.end())
     });
 
     let mutation = report.provenance.mutation.as_ref();
@@ -51,9 +48,9 @@ pub(super) fn render(report: &Report) -> String {
         introduction.concat(),
         sections.concat(),
         seeds.collect::<String>(),
-        escape(&report.text),
-        title = escape(&report.title),
-        provenance = escape(&report.provenance.to_string()),
+        escape_html(&report.text),
+        title = escape_html(&report.title),
+        provenance = escape_html(&report.provenance.to_string()),
     )
 }
 
@@ -62,7 +59,7 @@ fn section(report: &Report, metric: &Metric) -> String {
     let Metric { name, unit, meaning } = metric;
     let all = report.distributions(name);
     let title = format!("{name} ({unit})");
-    let heading = title[..1].to_uppercase() + &escape(&title[1..]);
+    let heading = title[..1].to_uppercase() + &escape_html(&title[1..]);
 
     // A metric that is always zero needs no plots. A report lists only metrics that some series
     // has, so `all` is not empty.
@@ -85,7 +82,7 @@ fn section(report: &Report, metric: &Metric) -> String {
 
     let rows = report.table(name).into_iter().enumerate().map(|(number, cells)| {
         let tag = if number == 0 { "<th>" } else { "<td>" };
-        cells.iter().fold("\n<tr>".to_owned(), |row, cell| row + tag + &escape(cell))
+        cells.iter().fold("\n<tr>".to_owned(), |row, cell| row + tag + &escape_html(cell))
     });
     let rows: String = rows.collect();
     format!("<h2>{heading}</h2>\n<p>{meaning}</p>\n<div><table>{rows}</table></div>\n{plots}\n")

@@ -1,9 +1,9 @@
 //! Plots as SVG: percentiles in rows, and lines with confidence intervals.
 
-use super::html::escape;
 use super::report::{Metric, Summary};
 use super::scenario::Choice;
 use super::styles::{Style, Styles};
+use holm_sim_core::view::escape_html;
 use std::collections::BTreeMap;
 
 /// The lowest tick of a logarithmic axis, and the smallest step of a linear one, as a power of ten.
@@ -101,7 +101,7 @@ fn document(title: &str, width: f64, height: f64, content: &str) -> String {
          height='{height:.0}' viewBox='0 0 {width:.0} {height:.0}' font-family='sans-serif' \
          font-size='12'>\n<title>{}</title><rect width='100%' height='100%' fill='#fff'/>\n\
          {content}</svg>\n",
-        escape(title),
+        escape_html(title),
     )
 }
 
@@ -112,7 +112,7 @@ fn grid_line(x: f64, top: f64, bottom: f64, label: &str) -> String {
 }
 
 fn text(x: f64, y: f64, anchor: &str, content: &str) -> String {
-    format!("<text x='{x:.1}' y='{y:.1}' text-anchor='{anchor}'>{}</text>\n", escape(content))
+    format!("<text x='{x:.1}' y='{y:.1}' text-anchor='{anchor}'>{}</text>\n", escape_html(content))
 }
 
 fn stroke(path: &str, style: &Style) -> String {

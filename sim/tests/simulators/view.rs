@@ -75,7 +75,7 @@ fn trace_text_is_escaped() {
     for mark in ["<script", "</script", "<!--", "<b>"] {
         assert_eq!(page.matches(mark).count(), plain.matches(mark).count(), "{mark}");
     }
-    let title = "<title>holm-sim, &lt;b> simulator, seed 18446744073709551615</title>";
+    let title = "<title>holm-sim, &lt;b&gt; simulator, seed 18446744073709551615</title>";
     assert!(page.contains(title));
 }
 

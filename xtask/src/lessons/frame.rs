@@ -3,6 +3,7 @@
 use super::moment::{Ballot, Heartbeat, Moment};
 use super::wrap::wrap;
 use super::{Frame, Lesson, Stage};
+use holm_picture::escape_html;
 
 const WIDTH: u64 = 420;
 const MARGIN: u64 = 10;
@@ -87,10 +88,6 @@ pub(super) fn draw(
     )
 }
 
-fn escape(text: &str) -> String {
-    text.replace('&', "&amp;").replace('<', "&lt;")
-}
-
 fn list(members: &[u64]) -> String {
     members.iter().map(u64::to_string).collect::<Vec<_>>().join(" ")
 }
@@ -105,8 +102,10 @@ impl Canvas<'_> {
     /// Writes a text around a point.
     fn text(&mut self, x: u64, y: u64, size: u64, color: &str, text: &str) {
         let place = format!("x='{x}' y='{y}' dy='.35em'");
-        self.svg +=
-            &format!("<text {place} font-size='{size}' fill='{color}'>{}</text>\n", escape(text));
+        self.svg += &format!(
+            "<text {place} font-size='{size}' fill='{color}'>{}</text>\n",
+            escape_html(text)
+        );
     }
 
     /// Draws a rectangle around a point.
@@ -130,7 +129,7 @@ impl Canvas<'_> {
         for (row, line) in (1..).zip(lines) {
             let prefix = if row == 1 { bold.as_str() } else { "" };
             let place = format!("x='{MARGIN}' y='{}'", row * LINE_HEIGHT + 3);
-            self.svg += &format!("<text {place} {style}>{prefix}{}</text>\n", escape(line));
+            self.svg += &format!("<text {place} {style}>{prefix}{}</text>\n", escape_html(line));
         }
     }
 
