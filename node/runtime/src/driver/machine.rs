@@ -8,6 +8,7 @@ pub(crate) mod identity;
 pub(crate) mod initial_state;
 mod isolation;
 mod rescue;
+mod retry_timer;
 mod save_failures;
 pub(crate) mod snapshots;
 pub(crate) mod state_monitor;

@@ -10,12 +10,13 @@ use crate::{
 use holm_wal::{File, SimDisk, Wal};
 use serde::{Deserialize, Serialize};
 use std::ops::Range;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-/// A state machine that records the number of each command.
+/// A state machine that records the number of each command, and counts its snapshots.
 #[derive(Clone, Default, Serialize, Deserialize)]
-struct Numbers(Vec<u64>);
+struct Numbers(Vec<u64>, #[serde(skip)] Arc<AtomicUsize>);
 
 impl StateMachine for Numbers {
     type Command = (u64, Vec<u8>);
@@ -27,6 +28,7 @@ impl StateMachine for Numbers {
     }
 
     fn snapshot(&self) -> Self {
+        self.1.fetch_add(1, Ordering::Relaxed);
         self.clone()
     }
 
@@ -292,13 +294,19 @@ async fn stall_after_snapshot_still_forwards_proposals() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn snapshot_on_full_disk_is_retried() {
+async fn snapshot_on_full_disk_is_retried_with_backoff() {
     let cluster = with_small_segments(1).configure(|it| it.snapshot_entries = 4).started().await;
     let member = &cluster[1];
     cluster.disk(1).set_capacity(0);
     propose(member, 0..10).await;
     assert_eq!(numbers(member).await, Vec::from_iter(0..10));
     assert_eq!(member.status().borrow().snapshot, 0);
+
+    // Constant pauses of a second would give 60 attempts.
+    tokio::time::sleep(Duration::from_mins(1)).await;
+    let attempts = member.read(|numbers| numbers.1.load(Ordering::Relaxed)).await.unwrap();
+    assert!((15..=20).contains(&attempts), "{attempts}");
+
     cluster.disk(1).set_capacity(u64::MAX);
     wait_for_status(member, |status| status.snapshot > 0).await;
 }

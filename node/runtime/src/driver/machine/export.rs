@@ -13,6 +13,7 @@
 //! of the database.
 
 use super::applier_handle::ApplierHandle;
+use super::retry_timer::RetryTimer;
 use crate::config::blocking::run_blocking;
 use crate::config::time::millis;
 use crate::driver::context::{Context, DiskEvent};
@@ -20,7 +21,7 @@ use crate::messages::control::CallError;
 use crate::state::applier::StateCopy;
 use crate::state::views::JobControl;
 use crate::storage::export::Export;
-use holm_raft_core::{Backoff, Index, NodeId, SnapshotMeta, bug};
+use holm_raft_core::{Index, NodeId, SnapshotMeta, bug};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -50,10 +51,8 @@ pub(crate) struct Exporter {
     /// a second snapshot with the index of one that it has partly received. The wait is bounded,
     /// because the next commit may depend on the follower.
     same_index_at: u64,
-    /// The earliest tick for the next export, or 0 unless the latest export has failed.
-    retry_at: u64,
     /// Each attempt may write the whole database.
-    backoff: Backoff,
+    retry: RetryTimer,
     /// The tick until which the latest failure is reported, and its reason.
     failure: Option<(u64, String)>,
     control: JobControl,
@@ -164,7 +163,7 @@ impl Exporter {
         matches!(self.state, ExportState::Requested)
             && (applier.sent() > self.last_index || cx.ticks() >= self.same_index_at)
             && applier.sent() >= applier.read_floor()
-            && cx.ticks() >= self.retry_at
+            && self.retry.is_due(cx)
     }
 
     /// Asks the applier for a view of the database at the entry that `meta` names.
@@ -174,7 +173,7 @@ impl Exporter {
         self.wrote_at = cx.ticks();
 
         // A retry after a failure is not logged again.
-        if self.retry_at == 0 {
+        if !self.retry.has_failed() {
             tracing::info!(node = cx.config.node, "saving the database for a follower");
         }
         applier.export(meta);
@@ -205,14 +204,12 @@ impl Exporter {
     pub(crate) fn on_saved(&mut self, cx: &Context, result: Result<Export, String>) {
         self.state = match result {
             Ok(export) => {
-                self.retry_at = 0;
-                self.backoff = Backoff::NEW;
+                self.retry = RetryTimer::default();
                 self.failure = None;
                 ExportState::Ready(Arc::new(export))
             }
             Err(error) => {
-                let pause = self.backoff.next_pause(RETRY_PAUSE);
-                self.retry_at = cx.schedule.tick_after(pause);
+                let pause = self.retry.back_off(cx, RETRY_PAUSE);
 
                 // The report must last until the next attempt has ended.
                 let lifetime = FAILURE_LIFETIME.max(2 * pause);

@@ -1,9 +1,9 @@
 //! Decides when a snapshot that could not be saved is tried again, and reports the failure.
 
+use super::retry_timer::RetryTimer;
 use crate::cluster::error::Error;
 use crate::config::stop::Stop;
 use crate::driver::context::Context;
-use holm_raft_core::Backoff;
 use holm_raft_core::limit::Limit;
 use std::io::{self, ErrorKind};
 use std::time::Duration;
@@ -21,10 +21,8 @@ const PROBLEM_DELAY: Duration = Duration::from_mins(1);
 /// The failed snapshots since the last successful one.
 #[derive(Default)]
 pub(super) struct SaveFailures {
-    /// The earliest tick for the next snapshot.
-    pub(super) retry_at: u64,
     /// Each attempt may encode the whole state.
-    backoff: Backoff,
+    pub(super) retry: RetryTimer,
     /// Why snapshots keep failing, and the remedy.
     pub(super) problem: Option<String>,
 }
@@ -62,7 +60,7 @@ impl SaveFailures {
         self.report(cx, error);
 
         let pause_min = if purpose == Purpose::Repair { RETRY_PAUSE } else { pause_min };
-        self.retry_at = cx.schedule.tick_after(self.backoff.next_pause(pause_min));
+        self.retry.back_off(cx, pause_min);
         Ok(failure)
     }
 
@@ -79,7 +77,7 @@ impl SaveFailures {
 
         // Space may return by itself, but a state that can't be encoded needs another build.
         let is_unencodable = error.kind() == ErrorKind::InvalidData;
-        let is_first = self.backoff == Backoff::NEW;
+        let is_first = !self.retry.has_failed();
         let node = cx.config.node;
         if is_first && is_unencodable {
             tracing::error!(
@@ -90,7 +88,7 @@ impl SaveFailures {
             tracing::warn!(node, "{reason}");
         }
 
-        if is_unencodable || self.backoff.waited() >= PROBLEM_DELAY {
+        if is_unencodable || self.retry.waited() >= PROBLEM_DELAY {
             self.problem = Some(reason);
         }
     }

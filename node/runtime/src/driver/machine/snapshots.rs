@@ -365,7 +365,7 @@ impl SnapshotManager {
     /// image (a snapshot with a whole database) must be replaced.
     fn is_due(&self, cx: &Context, last: Index, bytes: u64) -> bool {
         let new_entries = last.0.saturating_sub(self.index());
-        bug!(SnapshotsTooFrequent => if new_entries > 1 && cx.ticks() >= self.failures.retry_at {
+        bug!(SnapshotsTooFrequent => if new_entries > 1 && self.failures.retry.is_due(cx) {
             return true;
         });
         let bytes_max = cx.config.snapshot_log_bytes.min(cx.log_share_bytes);
@@ -397,7 +397,7 @@ impl SnapshotManager {
         let needs_later_snapshot = needs_later_snapshot || has_problem || is_outdated;
         let is_needed = (new_entries > 0 && needs_later_snapshot) || self.newest_has_image();
 
-        let is_backing_off = !cx.schedule.has_reached(self.failures.retry_at);
+        let is_backing_off = !self.failures.retry.is_due(cx);
 
         // A removed member must keep the proof that it was one, or a restart would wait to be
         // added.
@@ -414,8 +414,7 @@ impl SnapshotManager {
         applier: &ApplierHandle,
     ) -> Result<(), Stop> {
         let committed = applier.committed().max(Index(self.index()));
-        let can_save =
-            self.save_state == SaveState::Idle && cx.schedule.has_reached(self.failures.retry_at);
+        let can_save = self.save_state == SaveState::Idle && self.failures.retry.is_due(cx);
         let fetched = self.fetched.as_ref().filter(|(last, _)| can_save && last.index <= committed);
         let Some((last, parts)) = fetched.cloned() else { return Ok(()) };
 

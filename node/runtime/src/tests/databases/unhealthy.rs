@@ -86,6 +86,28 @@ async fn leader_that_cannot_save_transfers_leadership() {
     assert_eq!(deposit(&first, 1, "second").await.reply, 6);
 }
 
+#[tokio::test(start_paused = true)]
+async fn failed_export_is_retried_with_backoff() {
+    let (cluster, calls) = (Banks::on(Medium::Files, 3), Calls::default());
+    let [first, second, third] = start(&cluster, &calls).await;
+    third.shutdown().await;
+    first.snapshot().await.unwrap();
+
+    // Without the second member, no other leader can take over the export.
+    calls.fail("save");
+    let third = Calls::default().open(&cluster, 3).await;
+    second.shutdown().await;
+
+    // Constant pauses of 10 s would give 24 attempts.
+    tokio::time::sleep(Duration::from_mins(4)).await;
+    let attempts = calls.count("save");
+    assert!((10..=15).contains(&attempts), "{attempts}");
+
+    calls.fail("");
+    tokio::time::sleep(Duration::from_mins(1)).await;
+    assert_eq!(balance(&third).await, 5);
+}
+
 /// Only the members without a database have the newest entry, so one of them must lead.
 #[tokio::test(start_paused = true)]
 async fn lost_databases_are_fetched_from_follower() {
