@@ -37,8 +37,11 @@ impl Machine {
             && let Err(loss) = check_files(&*cx.env.disk, &self.snapshots.needed_files(log))
         {
             stop = loss;
-            if !cx.is_witness && !self.applier.is_database_lost() {
-                let _ = self.snapshots.copy_state(cx, log, &self.applier, reply);
+            if !cx.is_witness
+                && !self.applier.is_database_lost()
+                && let Err(error) = self.snapshots.copy_state(cx, log, &self.applier, reply)
+            {
+                stop = Stop::Disk(format!("{stop}; its state could not be saved: {error}"));
             }
         }
 
