@@ -21,10 +21,11 @@ use std::process::Command;
 
 /// The crates of the workspace. Outside tests, each may depend on the listed crates and on what
 /// those may depend on.
-const CRATES: [(&str, &[&str]); 17] = [
+const CRATES: [(&str, &[&str]); 18] = [
     ("raft-core", &[]),
     ("wal", &["raft-core"]),
-    ("transport", &["raft-core"]),
+    ("node/text", &[]),
+    ("transport", &["node/text", "raft-core"]),
     ("node/state", &["wal"]),
     ("node/store", &["node/state", "transport"]),
     ("node/topology", &["transport"]),
@@ -328,14 +329,14 @@ fn compiled(choice: &[&str]) -> BTreeSet<String> {
 fn library_stays_in_dependency_budget() {
     let library = compiled(&["--package", "holm", "--no-default-features"]);
     let count = library.iter().filter(|name| !name.starts_with("holm")).count();
-    assert!(count <= 56, "{count} crates: {library:#?}");
+    assert!(count <= 60, "{count} crates: {library:#?}");
     let calls_c = |name: &&String| ["cc ", "cmake "].iter().any(|tool| name.starts_with(tool));
     assert_eq!(library.iter().find(calls_c), None);
     let simulator = compiled(&["--package", "holm-sim", "--no-default-features"]);
     let more: Vec<&String> = simulator.difference(&library).collect();
-    // `serde_fmt` shows the commands of a failing run.
+    // `serde_fmt` shows the commands of a failing run, and `base16ct` saves them.
     let names: Vec<&str> = more.iter().filter_map(|name| name.split(' ').next()).collect();
-    assert_eq!(names, ["holm-sim", "holm-sim-core", "holm-spec", "serde_fmt"]);
+    assert_eq!(names, ["base16ct", "holm-sim", "holm-sim-core", "holm-spec", "serde_fmt"]);
 }
 
 #[test]

@@ -1,5 +1,6 @@
 //! Splits SQL into tokens, to tell keywords from the text of literals, names and comments.
 
+/// SQLite skips this character at the start of any token, so it could hide a keyword from a check.
 const BYTE_ORDER_MARK: char = '\u{feff}';
 
 /// Splits `sql` into pieces that add up to it. A doubled quote splits a literal in two.

@@ -2,6 +2,7 @@
 //! their capabilities, the placement of keys, and request errors.
 
 pub(crate) mod capabilities;
+pub mod duration;
 pub mod error;
 pub(crate) mod id;
 pub(crate) mod member_info;

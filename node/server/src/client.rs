@@ -464,7 +464,7 @@ impl ClientRequest {
 pub fn random_key() -> String {
     let mut random = [0; KEY_RANDOM_BYTES];
     getrandom::fill(&mut random).expect("the system has entropy");
-    random.iter().map(|byte| format!("{byte:02x}")).collect()
+    base16ct::lower::encode_string(&random)
 }
 
 /// Percent-encodes a name for use as one path segment.

@@ -2,7 +2,7 @@
 //! panics if a check fails. The checks of private parsers are in the modules of those parsers.
 
 use crate::web::access::{ForwardedClient, Token, TokenHash};
-use crate::{connections, encoding, file, http, memory, terminal, units};
+use crate::{connections, file, http, memory, terminal, units};
 pub use http::fuzz::header_map;
 use std::fmt::{Debug, Display};
 
@@ -63,12 +63,11 @@ fn parse_quantity(text: &str) -> bool {
 
 /// Checks that a text has the same content in UTF-16, and is printed without control characters.
 fn print_text(data: &[u8]) -> bool {
-    let Ok(text) = encoding::to_utf8(data) else { return false };
+    let Ok(text) = holm_text::decode(data) else { return false };
 
-    // The encoding is detected from the byte order mark and a first character in ASCII.
-    let marked = format!("\u{feff}a{text}");
+    let marked = format!("\u{feff}{text}");
     let utf16: Vec<u8> = marked.encode_utf16().flat_map(u16::to_le_bytes).collect();
-    assert_eq!(encoding::to_utf8(&utf16).as_deref(), Ok(&*format!("a{text}")));
+    assert_eq!(holm_text::decode(&utf16).as_ref(), Ok(&text));
 
     assert!(!terminal::escape(&terminal::hide_secrets(&text)).contains(char::is_control));
     true

@@ -6,11 +6,11 @@
 pub mod admin;
 pub mod client;
 mod connections;
-pub mod encoding;
 pub mod file;
 #[cfg(any(test, feature = "fuzzing"))]
 pub mod fuzz;
 pub mod http;
+pub mod json;
 pub mod limits;
 pub mod log;
 pub mod member_thread;

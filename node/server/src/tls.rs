@@ -10,9 +10,10 @@ mod tests;
 mod x509;
 
 pub(crate) use files::read_certificates;
+pub use files::read_key_text;
 
-use crate::file::secrets;
-use files::{KEY_HINT, invalid_identity, parse_private_key, read_roots};
+use crate::file::secrets::Readers;
+use files::{invalid_identity, read_private_key, read_roots};
 use holm_runtime::cluster::topology::FileError;
 use holm_runtime::health::certificate::CertificateStatus;
 use rustls::client::danger::ServerCertVerifier;
@@ -58,8 +59,7 @@ pub(crate) fn server_config(
     let chain = read_certificates(labels.cert, cert)?;
     let mut certificates = x509::describe(labels.cert, &chain);
 
-    let key_text = secrets::read_private_file(labels.key, key, KEY_HINT)?;
-    let private_key = parse_private_key(labels.key, key, &key_text)?;
+    let private_key = read_private_key(labels.key, key, Readers::Owner)?;
 
     let builder = ServerConfig::builder_with_provider(provider());
     let builder = builder.with_protocol_versions(&[&TLS13]).expect("ring has what TLS 1.3 needs");
@@ -104,8 +104,7 @@ pub fn client_config(
     let chain = read_certificates(labels.cert, cert)?;
     certificates.extend(x509::describe(labels.cert, &chain));
 
-    let key_text = secrets::read_client_secret(labels.key, key, KEY_HINT)?;
-    let private_key = parse_private_key(labels.key, key, &key_text)?;
+    let private_key = read_private_key(labels.key, key, Readers::of_client_secret(key))?;
 
     let config = builder.with_client_auth_cert(chain, private_key);
     let config = config.map_err(|error| invalid_identity(labels, cert, key, &error))?;

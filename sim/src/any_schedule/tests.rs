@@ -46,7 +46,7 @@ fn other_spellings_give_the_same_plan() {
     for plan in generated(3) {
         let text = plan.text();
         for variant in [
-            format!("\u{feff}{}", text.replace('\n', "\r\n")),
+            text.replace('\n', "\r\n"),
             text.replace('\n', "\r"),
             text.replace('\n', " # a comment\n\n").replace(' ', " \t"),
             text.to_uppercase(),

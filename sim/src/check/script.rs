@@ -83,7 +83,7 @@ impl Script {
                 return step.text();
             };
 
-            let hex: String = command.iter().map(|byte| format!("{byte:02x}")).collect();
+            let hex = base16ct::lower::encode_string(command);
             let via = step.pair_of("at");
             format!("ask client={client} {via} command={hex}  # {}", describe(command))
         })
@@ -132,17 +132,7 @@ fn parse_ask<'a>(
     let client = pairs.get(&Notation::of::<u64>("client"))?;
     let member = pairs.required(&Notation::of::<u64>(member_key))?;
 
-    let command = pairs.text("command").and_then(decode_hex);
+    let command = pairs.text("command").and_then(|hex| base16ct::mixed::decode_vec(hex).ok());
     let command = command.ok_or("`command` must be hexadecimal, with two digits per byte")?;
-    Ok((client, member, command))
-}
-
-/// Decodes a hexadecimal string. Returns `None` for an invalid digit or an odd length.
-fn decode_hex(hex: &str) -> Option<Bytes> {
-    let pairs = hex.as_bytes().chunks(2);
-    let byte = |pair: &[u8]| {
-        let digits = <[u8; 2]>::try_from(pair).ok()?.map(|digit| char::from(digit).to_digit(16));
-        u8::try_from(digits[0]? << 4 | digits[1]?).ok()
-    };
-    pairs.map(byte).collect()
+    Ok((client, member, command.into()))
 }

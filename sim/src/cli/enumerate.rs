@@ -158,7 +158,7 @@ impl Enumerate {
 /// Reads a schedule, and numbers its calls.
 fn read(path: &Path) -> Result<AnySchedule, String> {
     let name = path.display();
-    let text = std::fs::read_to_string(path)
+    let text = holm_text::read(path)
         .map_err(|error| format!("reading {name} failed: {error}; name a schedule"))?;
     let schedule = AnySchedule::parse(&text).map_err(|error| format!("{name}, {error}"))?;
 

@@ -238,7 +238,7 @@ impl Simulator for AnySimulator {
 /// Reads a topology file and converts it for the core simulator.
 fn read_topology(path: &str) -> Result<FixedTopology, String> {
     let path = Path::new(path);
-    let text = std::fs::read_to_string(path)
+    let text = holm_text::read(path)
         .map_err(|error| format!("reading {} failed: {error}; name a topology", path.display()))?;
 
     let converted =

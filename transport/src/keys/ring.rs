@@ -53,8 +53,11 @@ impl FromStr for KeyRing {
     /// Parses the contents of a secrets file: one secret per line. Blank lines and comments after
     /// `#` are ignored.
     fn from_str(text: &str) -> Result<Self, RingError> {
-        // Strip the byte-order mark that some editors write.
-        let text = text.trim_start_matches('\u{feff}');
+        // The caller may have read the file without decoding it.
+        let text = holm_text::decode(text.as_bytes()).map(Zeroizing::new).map_err(|error| {
+            let line = error.line;
+            RingError::Secret { line, error: KeyError::Prefix { wanted: KeyKind::Secret } }
+        })?;
 
         let mut secrets: Vec<(usize, Secret)> = Vec::new();
         for (line, text) in (1..).zip(text.lines()) {

@@ -109,8 +109,10 @@ pub(super) fn decode(
     expected: KeyKind,
     text: &str,
 ) -> Result<Zeroizing<[u8; KEY_BYTES]>, KeyError> {
-    let lines = text.trim_start_matches('\u{feff}').lines();
-    let lines = lines.map(|line| line.split('#').next().unwrap_or_default().trim());
+    let text = holm_text::decode(text.as_bytes()).map(Zeroizing::new);
+    let text = text.map_err(|_| KeyError::Prefix { wanted: expected })?;
+
+    let lines = text.lines().map(|line| line.split('#').next().unwrap_or_default().trim());
     let keys: Vec<&str> = lines.filter(|line| !line.is_empty()).collect();
 
     let text = keys.first().copied().unwrap_or_default();

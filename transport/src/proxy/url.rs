@@ -83,16 +83,8 @@ pub(super) fn parse(url: &str) -> Result<(Protocol, Target, Option<Credentials>)
 
 /// Decodes each `%` that two hexadecimal digits follow, and keeps any other `%`.
 fn percent_decode(text: &str) -> Zeroizing<Vec<u8>> {
+    // With enough capacity, no reallocation leaves a copy of the password behind.
     let mut decoded = Zeroizing::new(Vec::with_capacity(text.len()));
-    let mut rest = text.as_bytes();
-    while let [first, tail @ ..] = rest {
-        let digit = |at: usize| u8::try_from(char::from(*tail.get(at)?).to_digit(16)?).ok();
-        let (byte, digits) = match (*first, digit(0), digit(1)) {
-            (b'%', Some(high), Some(low)) => (high << 4 | low, 2),
-            (byte, ..) => (byte, 0),
-        };
-        decoded.push(byte);
-        rest = &tail[digits..];
-    }
+    decoded.extend(percent_encoding::percent_decode_str(text));
     decoded
 }

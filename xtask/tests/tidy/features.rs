@@ -20,7 +20,7 @@ fn libraries(directory: &str, edges: &str) -> BTreeSet<String> {
 
 #[test]
 fn tests_of_each_crate_share_their_features() {
-    let without_shared_tests = ["node/version", "sim/core", "benches", "xtask"];
+    let without_shared_tests = ["node/text", "node/version", "sim/core", "benches", "xtask"];
     let whole = libraries(".", "normal,dev");
 
     for (directory, _) in CRATES.iter().filter(|(name, _)| !without_shared_tests.contains(name)) {

@@ -3,8 +3,9 @@
 use super::output::print_error;
 use super::{Failure, print};
 use holm_runtime::config::time::PLAUSIBLE_FROM;
-use holm_server::file::secrets::read_private_file;
+use holm_server::file::secrets::Readers;
 use holm_server::setup::{create_private_directory, write_new};
+use holm_server::tls::read_key_text;
 use rcgen::{
     BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
     KeyUsagePurpose,
@@ -47,7 +48,7 @@ pub(super) enum CertAction {
 /// name is derived from the key, and would be wrong for any other CA.
 pub(super) fn run(CertAction::New { ca_key, host, dir }: &CertAction) -> Result<(), Failure> {
     let hint = "specify the ca.key that `holm init --tls` created";
-    let text = read_private_file("--ca-key", ca_key, hint)?;
+    let text = read_key_text("--ca-key", ca_key, hint, Readers::Owner)?;
     let key = KeyPair::from_pem(&text).ok().filter(|_| text.contains(KEY_HEADER));
     let problem = "is not a Holm CA's key, or has been encrypted or converted";
     let key = key.ok_or_else(|| format!("{} {problem}; {hint}", ca_key.display()))?;

@@ -17,6 +17,7 @@ use super::{
 use crate::client::{ClientRequest, percent_encode};
 use axum::http::Method;
 use clap::{Args, Subcommand};
+use holm_runtime::cluster::duration::format_duration;
 use holm_runtime::courier::{CLOCK_SKEW_MS_MAX, Manifest, Summary};
 use holm_server::file::secrets;
 use holm_server::http::store::couriers::details::CourierDetails;
@@ -25,6 +26,7 @@ use holm_server::terminal::align_columns;
 use holm_transport::{KeyPair, PublicKey};
 use serde::{Deserialize, Serialize};
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 pub(super) const EXAMPLES: &str = "\
 Examples:
@@ -257,29 +259,26 @@ pub(super) fn pluralize(number: u64, noun: &str) -> String {
     format!("{number} {noun}{}", if number == 1 { "" } else { "s" })
 }
 
-/// Formats the age of a Unix timestamp in milliseconds, such as `2 days ago`.
+/// Formats the age of a Unix timestamp in milliseconds, such as `2days 3h ago`.
 fn format_age(at_ms: u64) -> String {
     if let Some(ahead) = format_time_ahead(at_ms) {
         return format!("{ahead} in the future");
     }
-    let age = format_duration(now_ms().saturating_sub(at_ms));
+    let age = format_minutes(now_ms().saturating_sub(at_ms));
     age.map_or_else(|| "just now".to_owned(), |age| format!("{age} ago"))
 }
 
 /// Formats the time by which a Unix timestamp is in the future, if a clock must be wrong.
 fn format_time_ahead(at_ms: u64) -> Option<String> {
-    at_ms.checked_sub(now_ms()).filter(|ms| *ms > CLOCK_SKEW_MS_MAX).and_then(format_duration)
+    at_ms.checked_sub(now_ms()).filter(|ms| *ms > CLOCK_SKEW_MS_MAX).and_then(format_minutes)
 }
 
-/// Formats a duration in its largest unit, or returns `None` for less than a minute.
-fn format_duration(millis: u64) -> Option<String> {
+/// Formats a duration in whole minutes, or returns `None` for less than a minute.
+fn format_minutes(millis: u64) -> Option<String> {
     const MINUTE_MS: u64 = 60_000;
-    const HOUR_MS: u64 = 60 * MINUTE_MS;
-    const DAY_MS: u64 = 24 * HOUR_MS;
 
-    let units = [(DAY_MS, "day"), (HOUR_MS, "hour"), (MINUTE_MS, "minute")];
-    let (unit_millis, unit) = units.into_iter().find(|(unit_millis, _)| millis >= *unit_millis)?;
-    Some(pluralize(millis / unit_millis, unit))
+    let minutes = millis / MINUTE_MS;
+    (minutes > 0).then(|| format_duration(Duration::from_mins(minutes)))
 }
 
 /// Formats a list of key prefixes. An empty prefix matches all keys.

@@ -16,14 +16,16 @@ pub(super) struct Input {
 impl Input {
     /// Opens the file at `path`, or standard input if `path` is `-`.
     pub(super) fn open(path: &Path) -> Result<Self, String> {
-        let (name, file) = if path == Path::new("-") {
-            ("standard input".to_owned(), standard_input())
-        } else {
-            (path.display().to_string(), File::open(path))
-        };
+        let name = name_of(path);
+        let file = if path == Path::new("-") { standard_input() } else { File::open(path) };
         let file = file.map_err(|error| unreadable(&name, &error))?;
         Ok(Self { name, file })
     }
+}
+
+/// Returns what messages call the input at `path`.
+pub(super) fn name_of(path: &Path) -> String {
+    if path == Path::new("-") { "standard input".to_owned() } else { path.display().to_string() }
 }
 
 /// Reads the file at `path`, or standard input if `path` is `-`. Refuses a file of more than

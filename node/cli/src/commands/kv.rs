@@ -9,16 +9,16 @@ mod scan;
 mod watch;
 
 use super::client::{NOT_HOLM_ERROR, consistency_query, send_request};
-use super::input::read_limited;
+use super::input::{name_of, read_limited};
 use super::{ClientArgs, Consistency, Failure, Output, print, print_error, print_raw};
 use crate::client::{ClientRequest, ClientResponse, percent_encode};
 use axum::http::{Method, StatusCode};
 use backup::Field;
 use bytes::Bytes;
 use clap::Subcommand;
-use holm_server::encoding::to_utf8;
 use holm_server::http::VALUE_BYTES_MAX;
 use holm_server::units::{TTL_MAX, parse_duration};
+use holm_text::NotText;
 use import::Existing;
 use listing::{Fields, list, print_ttl};
 use std::ffi::OsStr;
@@ -71,7 +71,7 @@ Keys that are marked as removed are deleted, and keys that are not in the file s
 written keys get new revisions, and each TTL counts from the import.
 
 The header and the trailer are optional, but without them, missing lines go unnoticed. A record may
-have \"text\" instead of \"value\". CRLF line endings, a byte order mark and UTF-16 are accepted.";
+have \"text\" instead of \"value\". The file is in UTF-8, or in UTF-16 with a byte-order mark.";
 
 const DELETE_USAGE: &str = "holm kv delete [OPTIONS] <KEY>
        holm kv delete [OPTIONS] --prefix <PREFIX>
@@ -352,7 +352,8 @@ fn read_changes(path: &Path) -> Result<String, Failure> {
     if export_file::is_export(&bytes) {
         return Err("the input is a list of keys, not a transaction; use `holm kv import`".into());
     }
-    Ok(to_utf8(&bytes).map_err(|problem| format!("the JSON {problem}"))?.into_owned())
+    let text = holm_text::decode(&bytes);
+    Ok(text.map_err(|error| format!("{}: {error}; {}", name_of(path), NotText::HINT))?)
 }
 
 /// Returns the argument's bytes, or the contents of standard input if the argument is `-`.

@@ -1,8 +1,8 @@
 //! The error type of proposals and reads.
 
 use crate::cluster::problem::StateProblem;
+use bytesize::ByteSize;
 use holm_state::error::ErrorMessage;
-use std::fmt;
 use std::time::Duration;
 
 /// Marks the `Stop::Disk` of a rollback. That released type can't get another variant.
@@ -316,7 +316,7 @@ impl Error {
                 "free some space, or use another member",
             ),
             Self::StoreFull { bytes, growth, limit, node, cause } => ErrorMessage::new(
-                store_full_detail(Size(*bytes), *growth, Size(*limit), *node),
+                store_full_detail(ByteSize(*bytes), *growth, ByteSize(*limit), *node),
                 cause.hint(),
             ),
             Self::Insecure => insecure_links(),
@@ -362,27 +362,11 @@ fn not_upgraded(needed: u32, version: u32, node: u64, type_name: Option<&str>) -
     )
 }
 
-fn store_full_detail(size: Size, growth: u64, limit: Size, node: u64) -> String {
+fn store_full_detail(size: ByteSize, growth: u64, limit: ByteSize, node: u64) -> String {
     format!(
         "the store holds {size}, and {growth} more bytes would exceed the limit of {limit} on \
          member {node}"
     )
-}
-
-/// Displays a number of bytes in the largest binary unit that fits, with one decimal place.
-pub(crate) struct Size(pub(crate) u64);
-
-impl fmt::Display for Size {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let mut units = [("GiB", 30_u32), ("MiB", 20), ("KiB", 10)].into_iter();
-        let Some((unit, bits)) = units.find(|(_, bits)| self.0 >> *bits > 0) else {
-            return write!(f, "{} B", self.0);
-        };
-
-        // Adding half a unit before the division rounds to the nearest tenth.
-        let tenths = (u128::from(self.0) * 10 + (1 << (bits - 1))) >> bits;
-        write!(f, "{}.{} {unit}", tenths / 10, tenths % 10)
-    }
 }
 
 #[cfg(test)]
@@ -410,12 +394,6 @@ mod tests {
             assert_eq!(error.outcome(), outcome, "{error}");
             assert_eq!(error.is_retryable(), is_retryable, "{error}");
         }
-    }
-
-    #[test]
-    fn size_uses_largest_unit_that_fits() {
-        let sizes = [0, 1_023, 1_550, (64 << 20) - 1, 5 << 29].map(|bytes| Size(bytes).to_string());
-        assert_eq!(sizes, ["0 B", "1023 B", "1.5 KiB", "64.0 MiB", "2.5 GiB"]);
     }
 
     #[test]

@@ -4,6 +4,7 @@
 use crate::cluster::topology::FileError;
 use crate::config::security::Security;
 use crate::config::text;
+use holm_text::NotText;
 use holm_transport::{KeyPair, KeyRing, PrivateKey};
 use std::fs::File;
 use std::io::ErrorKind;
@@ -87,18 +88,17 @@ const KUBERNETES_HINT: &str = "give the volume `defaultMode: 0440`, and the pod 
 /// Reads a text file that only its owner may access.
 ///
 /// # Errors
-/// Fails if the file cannot be read, is accessible to other users, or is not UTF-8. The error is
+/// Fails if the file cannot be read, is accessible to other users, or is not text. The error is
 /// reported for the setting `name`, with `hint` as the fix for a missing file.
 pub fn read_private_file(
     name: &str,
     path: &Path,
     hint: &str,
 ) -> Result<Zeroizing<String>, FileError> {
-    read_secret(name, path, hint, Readers::Owner)
+    read_secret_text(name, path, hint, Readers::Owner)
 }
 
-/// Like [`read_private_file`], for a client's token or key. If the file is mounted into a container
-/// as a secret, everyone may read it: that is the default mode, and the client can't change it.
+/// Like [`read_private_file`], for a client's token.
 ///
 /// # Errors
 /// See [`read_private_file`].
@@ -107,15 +107,26 @@ pub fn read_client_secret(
     path: &Path,
     hint: &str,
 ) -> Result<Zeroizing<String>, FileError> {
-    let is_mounted = is_mounted_by_kubernetes(path) || is_mounted_read_only(path);
-    read_secret(name, path, hint, if is_mounted { Readers::Everyone } else { Readers::Owner })
+    read_secret_text(name, path, hint, Readers::of_client_secret(path))
 }
 
 /// The users who may be able to read a secret.
 #[derive(Clone, Copy)]
-enum Readers {
+pub enum Readers {
+    /// Only the file's owner.
     Owner,
+    /// All users.
     Everyone,
+}
+
+impl Readers {
+    /// If a client's token or key is mounted into a container as a secret, everyone may read it:
+    /// that is the default mode, and the client can't change it.
+    #[must_use]
+    pub fn of_client_secret(path: &Path) -> Self {
+        let is_mounted = is_mounted_by_kubernetes(path) || is_mounted_read_only(path);
+        if is_mounted { Self::Everyone } else { Self::Owner }
+    }
 }
 
 #[cfg(unix)]
@@ -129,12 +140,29 @@ fn is_mounted_read_only(_path: &Path) -> bool {
     false
 }
 
-fn read_secret(
+fn read_secret_text(
     name: &str,
     path: &Path,
     hint: &str,
     readers: Readers,
 ) -> Result<Zeroizing<String>, FileError> {
+    let bytes = read_secret(name, path, hint, readers)?;
+    holm_text::decode(&bytes).map(Zeroizing::new).map_err(|error| {
+        let hint = format!("{}, or {hint}", NotText::HINT);
+        FileError::new(name, format!("{}: {error}", path.display()), hint)
+    })
+}
+
+/// Reads the bytes of a file that only `readers` may access.
+///
+/// # Errors
+/// Fails if the file cannot be read, or is accessible to other users.
+pub fn read_secret(
+    name: &str,
+    path: &Path,
+    hint: &str,
+    readers: Readers,
+) -> Result<Zeroizing<Vec<u8>>, FileError> {
     let read_error = |error: std::io::Error| {
         let problem = format!("{} cannot be read: {error}", path.display());
         let hint = match error.kind() {
@@ -152,14 +180,7 @@ fn read_secret(
         check_private(name, path, &file.metadata().map_err(read_error)?)?;
     }
 
-    let bytes = Zeroizing::new(text::read_at_most(&file, FILE_BYTES_MAX).map_err(read_error)?);
-    match text::decode(&bytes) {
-        Ok(text) => Ok(Zeroizing::new(text.to_owned())),
-        Err((_, problem)) => {
-            let hint = format!("{}, or {hint}", text::ENCODING_HINT);
-            Err(FileError::new(name, format!("{} {problem}", path.display()), hint))
-        }
-    }
+    text::read_at_most(&file, FILE_BYTES_MAX).map(Zeroizing::new).map_err(read_error)
 }
 
 /// Fails if users other than the owner can access the file. Windows ACLs are not checked.

@@ -1,7 +1,7 @@
-//! Reads text files as editors save them. UTF-8 is accepted with or without a byte-order mark, and
-//! other encodings produce an error that names the likely encoding.
+//! Reads files of a limited size.
 
 use crate::cluster::topology::FileError;
+use holm_text::NotText;
 use std::fs::File;
 use std::io::{self, ErrorKind, Read};
 use std::path::Path;
@@ -35,7 +35,7 @@ pub fn read_at_most(file: &File, bytes_max: u64) -> io::Result<Vec<u8>> {
 /// Reads the text of a TOML file.
 ///
 /// # Errors
-/// Fails if the file cannot be read, exceeds [`FILE_BYTES_MAX`] or is not UTF-8.
+/// Fails if the file cannot be read, exceeds [`FILE_BYTES_MAX`] or is not text.
 pub fn read(path: &Path) -> Result<String, FileError> {
     let bytes = File::open(path).and_then(|file| read_at_most(&file, FILE_BYTES_MAX));
     let bytes = bytes.map_err(|error| {
@@ -46,34 +46,11 @@ pub fn read(path: &Path) -> Result<String, FileError> {
         FileError::new("", format!("cannot be read: {error}"), hint).in_file(path)
     })?;
 
-    decode(&bytes).map(str::to_owned).map_err(|(line, problem)| {
-        let error = FileError::new("", problem, ENCODING_HINT).in_file(path);
-        FileError { line, ..error }
+    holm_text::decode(&bytes).map_err(|NotText { line }| {
+        let error = FileError::new("", NotText::PROBLEM, NotText::HINT).in_file(path);
+        FileError { line: Some(line), ..error }
     })
 }
-
-/// Decodes the bytes of a file as UTF-8, skipping a byte-order mark.
-///
-/// # Errors
-/// Returns the line of the first invalid byte, if known, and a message that names the likely
-/// encoding.
-pub fn decode(bytes: &[u8]) -> Result<&str, (Option<usize>, &'static str)> {
-    // The first two patterns are the UTF-16 byte-order marks. UTF-16 without a byte-order mark has
-    // a zero byte beside each ASCII character, and keys and certificates in DER have some too.
-    if bytes.starts_with(b"\xff\xfe") || bytes.starts_with(b"\xfe\xff") || bytes.contains(&0) {
-        return Err((None, "is not in UTF-8, but binary or in UTF-16"));
-    }
-
-    let text = bytes.strip_prefix(b"\xef\xbb\xbf").unwrap_or(bytes);
-    std::str::from_utf8(text).map_err(|error| {
-        let valid_prefix = &text[..error.valid_up_to()];
-        let line = valid_prefix.iter().filter(|byte| **byte == b'\n').count() + 1;
-        (Some(line), "is not in UTF-8, but perhaps in a Windows code page")
-    })
-}
-
-/// The hint for a file that is not UTF-8.
-pub const ENCODING_HINT: &str = "save the file as UTF-8";
 
 #[cfg(test)]
 mod tests {
@@ -87,19 +64,5 @@ mod tests {
         assert_eq!(read_at_most(&file, 5).unwrap(), [0; 5], "the refusal has read nothing");
         #[cfg(unix)]
         assert!(read(Path::new("/dev/zero")).unwrap_err().problem.contains("too large"));
-    }
-
-    #[test]
-    fn decode_skips_bom_and_names_encodings() {
-        assert_eq!(decode(b"\xef\xbb\xbfa = 1"), Ok("a = 1"));
-        assert_eq!(decode("a = \"é\"".as_bytes()), Ok("a = \"é\""));
-        for utf16 in [&b"\xff\xfea\0"[..], b"\xfe\xff\0a", b"a\0\n\0", b"\0a\0\n"] {
-            assert!(
-                decode(utf16).is_err_and(|(_, problem)| problem.contains("UTF-16")),
-                "{utf16:?}"
-            );
-        }
-        let (line, problem) = decode(b"a = 1\nb = \"caf\xe9\"\n").expect_err("a code page");
-        assert!(line == Some(2) && problem.contains("code page"), "{problem}");
     }
 }

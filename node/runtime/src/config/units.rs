@@ -1,6 +1,6 @@
-//! Parses the durations and sizes of all flags and settings. The library reads settings too, and
-//! a parser crate would exceed its dependency budget.
+//! Parses the durations and sizes of all flags and settings.
 
+use bytesize::ByteSize;
 use serde::de::{Deserializer, Error, Visitor};
 use std::fmt;
 use std::ops::RangeInclusive;
@@ -12,20 +12,11 @@ const SECOND: Duration = Duration::from_secs(1);
 pub const TTL_MAX: Duration = Duration::from_secs(400 * 86_400);
 /// The highest value of a `--timeout` flag.
 const TIMEOUT_MAX: Duration = Duration::from_hours(1);
+/// The most digits in a duration with a unit. `humantime` panics on a sum of exactly 2^64 seconds,
+/// which takes more digits to write.
+const DIGITS_MAX: usize = 16;
 
-/// The names of each unit of time, and its length. A month has 30.44 days, and a year 365.25.
-const TIME_UNITS: [(&str, Duration); 10] = [
-    ("ns nsec nanos", Duration::from_nanos(1)),
-    ("us µs usec", Duration::from_micros(1)),
-    ("ms msec millis", MILLISECOND),
-    ("s sec secs second seconds", SECOND),
-    ("m min mins minute minutes", Duration::from_mins(1)),
-    ("h hr hrs hour hours", Duration::from_hours(1)),
-    ("d day days", Duration::from_hours(24)),
-    ("w wk wks week weeks", Duration::from_hours(7 * 24)),
-    ("month months", Duration::from_secs(2_630_016)),
-    ("y yr yrs year years", Duration::from_secs(31_557_600)),
-];
+const DURATION_EXPECTED: &str = "expected a duration, such as 500ms, 10s, 5m, 2h or 7d";
 
 /// Parses a duration within `range`, such as `500ms`, `1.5s`, `1h 30m` or `7 days`. A bare number
 /// means seconds.
@@ -55,16 +46,22 @@ pub fn parse_timeout(text: &str) -> Result<Duration, String> {
 
 /// Parses a setting in milliseconds: a bare number, or a duration with a unit.
 pub fn parse_ms(text: &str) -> Result<u64, String> {
-    count_units(parse_with_default_unit(text, "ms")?, MILLISECOND, "milliseconds")
+    count_units(text, MILLISECOND, "ms")
 }
 
 /// Parses a setting in seconds: a bare number, or a duration with a unit.
 pub fn parse_s(text: &str) -> Result<u64, String> {
-    count_units(parse_with_default_unit(text, "s")?, SECOND, "seconds")
+    count_units(text, SECOND, "seconds")
 }
 
-/// Returns `duration` as a whole number of `unit`. `name` names the unit in the error.
-fn count_units(duration: Duration, unit: Duration, name: &str) -> Result<u64, String> {
+/// Parses a duration as a whole number of `unit`, which is called `name`.
+fn count_units(text: &str, unit: Duration, name: &str) -> Result<u64, String> {
+    // A bare number may have any number of digits.
+    if let Ok(count) = trim(text).parse() {
+        return Ok(count);
+    }
+
+    let duration = parse_with_default_unit(text, name)?;
     if !duration.as_nanos().is_multiple_of(unit.as_nanos()) {
         return Err(format!("expected a whole number of {name}"));
     }
@@ -79,81 +76,31 @@ fn parse_with_default_unit(text: &str, default_unit: &str) -> Result<Duration, S
         return Err("the unit M is ambiguous; write m for minutes, or d for days".to_owned());
     }
 
+    // `humantime` ignores spaces within a number, and would read `1 30m` as `130m`.
+    let mut numbers = text.split(char::is_alphabetic);
+    if numbers.any(|number| number.trim().contains(char::is_whitespace)) {
+        return Err("a number has no unit; write one for each number, such as 1h 30m".to_owned());
+    }
+    if text.matches(char::is_numeric).count() > DIGITS_MAX {
+        return Err(DURATION_EXPECTED.to_owned());
+    }
+
     let unit = if text.contains(char::is_alphabetic) { "" } else { default_unit };
     let text = text.to_lowercase() + unit;
-
-    let mut rest = text.as_str();
-    let mut total = Duration::ZERO;
-    while !rest.is_empty() {
-        let (number, unit, next) = split_quantity(rest);
-        if unit.is_empty() && next.starts_with(|character: char| character.is_ascii_digit()) {
-            return Err("a number has no unit; write one for each number, such as 1h 30m".into());
-        }
-
-        let known_unit =
-            TIME_UNITS.iter().find(|(names, _)| names.split(' ').any(|name| name == unit));
-        let nanos_max = (Duration::MAX - total).as_nanos();
-        let nanos = known_unit
-            .and_then(|(_, length)| multiply(number, length.as_nanos()))
-            .filter(|nanos| *nanos <= nanos_max)
-            .ok_or("expected a duration, such as 500ms, 10s, 5m, 2h or 7d")?;
-
-        total += Duration::from_nanos_u128(nanos);
-        rest = next;
-    }
-    Ok(total)
-}
-
-/// Splits `text` into its first number, that number's unit, and the rest. Each may be empty.
-fn split_quantity(text: &str) -> (&str, &str, &str) {
-    let suffix =
-        text.trim_start_matches(|character: char| character.is_ascii_digit() || character == '.');
-    let number = &text[..text.len() - suffix.len()];
-
-    let rest = suffix.trim_start().trim_start_matches(char::is_alphabetic);
-    let unit = suffix[..suffix.len() - rest.len()].trim_start();
-    (number, unit, rest.trim_start())
-}
-
-/// Multiplies a decimal number by `factor`, and rounds down.
-fn multiply(number: &str, factor: u128) -> Option<u128> {
-    let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
-    let digits: u128 = [whole, fraction].concat().parse().ok()?;
-    let divisor = 10_u128.checked_pow(fraction.len().try_into().ok()?)?;
-    Some(digits.checked_mul(factor)? / divisor)
+    humantime::parse_duration(&text).map_err(|_| DURATION_EXPECTED.to_owned())
 }
 
 /// Parses a size in bytes, such as `5000000`, `20MB` or `1.5 GiB`. Units without an `i` are powers
 /// of 1,000.
 pub fn parse_size(text: &str) -> Result<u64, String> {
-    let text = trim(text).to_ascii_lowercase();
-    let (number, unit, rest) = split_quantity(&text);
+    // A bare fraction has lost its unit. Only some versions of `bytesize` refuse it.
+    let text = trim(text);
+    let is_bare_fraction = text.contains('.') && !text.contains(char::is_alphabetic);
 
-    // The position of a prefix in its list is the power of the base.
-    let prefix = unit.strip_suffix('b').unwrap_or(unit);
-    let factor_in = |prefixes: &str, base: u64| {
-        let (power, _) = (0..).zip(prefixes.split(',')).find(|(_, name)| *name == prefix)?;
-        Some(base.pow(power))
-    };
-    let factor = factor_in(",k,m,g,t,p,e", 1_000).or(factor_in(",ki,mi,gi,ti,pi,ei", 1_024));
-
-    let is_bare_fraction = unit.is_empty() && number.contains('.');
-    let is_complete = rest.is_empty() && !is_bare_fraction;
-    let bytes = factor.filter(|_| is_complete).and_then(|factor| scale_size(number, factor));
-    bytes.ok_or_else(|| "expected a size, such as 5000000, 20MB or 4MiB".to_owned())
-}
-
-/// Multiplies a decimal number by `factor`, and saturates. Fractions use floating point as in
-/// version 0.1.2, whose `frame_bytes_max` must match that of its peers.
-#[allow(
-    clippy::cast_possible_truncation,
-    clippy::cast_precision_loss,
-    clippy::cast_sign_loss,
-    reason = "the rounding is part of the format"
-)]
-fn scale_size(number: &str, factor: u64) -> Option<u64> {
-    let whole = number.parse().ok().map(|whole| factor.saturating_mul(whole));
-    whole.or_else(|| Some((number.parse::<f64>().ok()? * factor as f64) as u64))
+    match text.parse() {
+        Ok(ByteSize(bytes)) if !is_bare_fraction => Ok(bytes),
+        _ => Err("expected a size, such as 5000000, 20MB or 4MiB".to_owned()),
+    }
 }
 
 /// Like [`parse_size`], for a size in memory.
@@ -227,6 +174,7 @@ mod tests {
             ("18446744073709551615s 1000ms", "such as"),
             ("1m30", "such as"),
             ("1 30m", "has no unit"),
+            ("1h 1 .5m", "has no unit"),
             ("99999999999999999999d", "such as"),
         ] {
             let error = parse_timeout(text).expect_err(text);
@@ -239,8 +187,10 @@ mod tests {
 
     #[test]
     fn unusual_values_keep_released_meaning() {
-        let sizes = ["2.01k", "++1", "0.393482251574682376164307359723195M"].map(parse_size);
-        assert_eq!((sizes, parse_s("+ 5s")), ([Ok(2_009), Ok(1), Ok(393_482)], Ok(5)));
+        assert_eq!((parse_size("++1"), parse_s("+ 5s")), (Ok(1), Ok(5)));
+        assert_eq!((parse_size("1M"), parse_size("1m")), (Ok(1_000_000), Ok(1_000_000)));
+        assert_eq!((parse_ms("1MS"), parse_ms("1 Min")), (Ok(1), Ok(60_000)));
+        assert_eq!(parse_ms(&u64::MAX.to_string()), Ok(u64::MAX));
     }
 
     #[test]

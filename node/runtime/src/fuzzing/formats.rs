@@ -4,7 +4,7 @@
 use crate::cluster::member_info::MemberInfo;
 use crate::cluster::members::IncarnationNumber;
 use crate::cluster::topology::{MEMBER_PORT, Topology, with_port};
-use crate::config::{secrets, text};
+use crate::config::secrets;
 use crate::handle::join::JoinTicket;
 use crate::health::status::Status;
 use crate::messages::control::ControlMessage;
@@ -50,7 +50,7 @@ pub fn fuzz_formats(data: &[u8]) -> bool {
             let encode = |status: &Status| codec::to_bytes(status).expect("it is serializable");
             round_trip(data, |bytes| postcard::from_bytes(bytes).ok(), encode)
         }
-        _ => text::decode(data).is_ok_and(|text| parse_text(*kind, text)),
+        _ => holm_text::decode(data).is_ok_and(|text| parse_text(*kind, &text)),
     }
 }
 

@@ -631,10 +631,11 @@ impl FromStr for JoinTicket {
     /// Parses `CLUSTER/ID/TICKET`. The text is split from the right, because a cluster's name may
     /// contain slashes.
     fn from_str(text: &str) -> Result<Self, ParseJoinTicketError> {
-        // A ticket read from a file may start with a byte order mark.
-        let text = text.trim_start_matches('\u{feff}').trim();
+        // The caller may have read the ticket from a file without decoding it.
+        let text = holm_text::decode(text.as_bytes()).map_err(|_| ParseJoinTicketError::Parts)?;
+        let text = Zeroizing::new(text);
 
-        let mut parts = text.rsplitn(3, '/');
+        let mut parts = text.trim().rsplitn(3, '/');
         let mut part = || parts.next().ok_or(ParseJoinTicketError::Parts);
         let ticket = part()?;
         let node = part()?;

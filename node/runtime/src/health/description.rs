@@ -1,10 +1,12 @@
 //! [`ClusterDescription`], by which an operator chooses among separate clusters of one name.
 
+use crate::cluster::duration::format_duration;
 use crate::cluster::member_info::recovery_count;
 use holm_transport::Epoch;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::fmt;
+use std::time::Duration;
 
 /// What an operator should do about separate clusters.
 pub const SPLIT_HINT: &str = "choose the cluster to keep; back up the others and stop their \
@@ -64,23 +66,14 @@ impl fmt::Display for ClusterDescription {
         facts.push(self.leader.map_or("no leader".into(), |id| format!("member {id} leads")));
         facts.extend(self.describe_recoveries());
         facts.push(match self.since_write_ms {
-            Some(millis) => format!("last write {} ago", format_duration(millis)),
+            Some(millis) => {
+                format!("last write {} ago", format_duration(Duration::from_millis(millis)))
+            }
             None => "no write observed".into(),
         });
 
         write!(f, " ({})", facts.join(", "))
     }
-}
-
-/// Formats a duration in the largest unit of which it has at least two.
-fn format_duration(millis: u64) -> String {
-    const SECONDS: (&str, u64) = ("s", 1_000);
-    const LARGER_UNITS: [(&str, u64); 3] =
-        [("days", 86_400_000), ("h", 3_600_000), ("min", 60_000)];
-
-    let unit = LARGER_UNITS.into_iter().find(|(_, unit_ms)| millis >= 2 * unit_ms);
-    let (name, unit_ms) = unit.unwrap_or(SECONDS);
-    format!("{} {name}", millis / unit_ms)
 }
 
 /// Returns the most complete description of each cluster, in the order of their first mention.
@@ -149,7 +142,7 @@ mod tests {
             "2 separate clusters have the same name, and share no writes or locks: a cluster with \
              member 1 (no leader, never restored or recovered, no write observed), and a cluster \
              with member 2 (at two\\n:7600, member 2 leads, restored or recovered once, \
-             last write 5 min ago)"
+             last write 5m ago)"
         );
     }
 }

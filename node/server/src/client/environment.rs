@@ -7,6 +7,7 @@ use holm_runtime::StateMachine;
 use holm_runtime::cluster::topology::FileError;
 use std::ffi::OsString;
 use std::path::Path;
+use zeroize::Zeroizing;
 
 /// The endpoint of a client that names none.
 pub const DEFAULT_ENDPOINT: &str = "127.0.0.1:7680";
@@ -68,9 +69,11 @@ pub fn read_token(label: &str, file: Option<&Path>) -> Result<Option<Token>, Fil
 
 /// Parses the first line that is neither blank nor a `#` comment.
 pub(super) fn parse_token(text: &str) -> Result<Token, String> {
-    const BYTE_ORDER_MARK: char = '\u{feff}';
+    // The caller may have read the token from a file without decoding it.
+    let text = holm_text::decode(text.as_bytes()).map_err(|error| error.to_string())?;
+    let text = Zeroizing::new(text);
 
-    let lines = text.trim_start_matches(BYTE_ORDER_MARK).split(['\r', '\n']);
+    let lines = text.split(['\r', '\n']);
     let mut lines = lines.map(|line| line.split('#').next().unwrap_or_default().trim());
     lines.find(|line| !line.is_empty()).unwrap_or_default().parse()
 }

@@ -64,12 +64,12 @@ mod tests {
         certificate.not_after_s = START_S + 40 * DAY_S;
 
         for (now_s, state, locks_out_clients) in [
-            (DAY_S - 1, "is not valid before Sat, 02 Jan", false),
-            (39 * DAY_S, "expires on Wed, 10 Feb", false),
-            (40 * DAY_S + 1, "expired on Wed, 10 Feb", true),
+            (DAY_S - 1, "is not valid before 2100-01-02", false),
+            (39 * DAY_S, "expires on 2100-02-10", false),
+            (40 * DAY_S + 1, "expired on 2100-02-10", true),
         ] {
             let warning = check_certificate(&certificate, to_time(now_s)).unwrap();
-            let expected = format!("certificate 2 in tls_cert (a\\nb) {state} 2100 00:00:00 GMT");
+            let expected = format!("certificate 2 in tls_cert (a\\nb) {state}T00:00:00Z");
             assert!(
                 warnings(std::slice::from_ref(&certificate), to_time(now_s))[0]
                     .starts_with(&expected)
@@ -80,7 +80,7 @@ mod tests {
         // A peer may report any date.
         certificate.not_before_s = u64::MAX;
         assert!(
-            check_certificate(&certificate, UNIX_EPOCH).unwrap().description.contains("Dec 9999")
+            check_certificate(&certificate, UNIX_EPOCH).unwrap().description.contains("9999-12-31")
         );
     }
 

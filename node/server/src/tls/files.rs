@@ -1,17 +1,26 @@
 //! Reads certificates and private keys from PEM files, and says what is wrong with a file.
 
 use super::{FileLabels, WithCertificates, x509};
+use crate::file::secrets::{Readers, read_secret};
 use crate::file::text;
 use holm_runtime::cluster::topology::FileError;
+use holm_text::NotText;
 use rustls::pki_types::pem::{self, PemObject};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::{Error, RootCertStore};
 use std::fs::File;
 use std::io::ErrorKind;
 use std::path::Path;
+use zeroize::Zeroizing;
 
-pub(super) const KEY_HINT: &str = "specify a PEM file containing a private key";
+const KEY_HINT: &str = "specify a PEM file containing a private key";
 const CERTIFICATE_HINT: &str = "specify a PEM file containing X.509 v3 certificates";
+
+/// The commands that convert DER to PEM.
+const CERTIFICATE_CONVERSION: &str = "openssl x509 -inform DER -in FILE -out NEW_FILE";
+const KEY_CONVERSION: &str = "openssl pkey -inform DER -in FILE -out NEW_FILE";
+/// The first byte of a certificate, a key or a PKCS #12 archive in DER.
+const DER_SEQUENCE_TAG: u8 = 0x30;
 
 /// The marks of a key with a passphrase, in PKCS #8 and in OpenSSL's older format.
 const ENCRYPTION_MARKS: [&str; 2] = ["BEGIN ENCRYPTED PRIVATE KEY", "Proc-Type: 4,ENCRYPTED"];
@@ -33,22 +42,14 @@ pub(crate) fn read_certificates(
         FileError::new(name, format!("{} cannot be read: {error}", path.display()), hint)
     })?;
 
-    // `decode` reports UTF-16 and binary files without a line number. Other invalid UTF-8 is
-    // tolerated, because the text between certificates may use any ASCII superset.
-    if let Err((None, problem)) = text::decode(&bytes) {
-        let hint = format!("{}, or {CERTIFICATE_HINT}", text::ENCODING_HINT);
-        return Err(FileError::new(name, format!("{} {problem}", path.display()), hint));
-    }
-
-    let text = String::from_utf8_lossy(&bytes);
-    let text = text.trim_start_matches('\u{feff}');
+    let text = decode_pem(name, path, &bytes, CERTIFICATE_CONVERSION)?;
     let error = match CertificateDer::pem_slice_iter(text.as_bytes()).collect::<Result<Vec<_>, _>>()
     {
         Ok(certificates) if !certificates.is_empty() => return Ok(certificates),
         Ok(_) => pem::Error::NoItemsFound,
         Err(error) => error,
     };
-    Err(invalid_file(name, path, &describe(&error, "certificate", text), CERTIFICATE_HINT))
+    Err(invalid_file(name, path, &describe(&error, "certificate", &text), CERTIFICATE_HINT))
 }
 
 /// Reads the trusted CA certificates from a PEM file. `name` is the setting to name in errors.
@@ -69,18 +70,49 @@ pub(super) fn read_roots(
     Ok(WithCertificates { config: roots, certificates })
 }
 
-/// Parses the `text` of the key file at `path`. `name` is the setting to name in errors.
-pub(super) fn parse_private_key(
+/// Reads a private key from a PEM file. `name` is the setting to name in errors.
+pub(super) fn read_private_key(
     name: &str,
     path: &Path,
-    text: &str,
+    readers: Readers,
 ) -> Result<PrivateKeyDer<'static>, FileError> {
+    let text = read_key_text(name, path, KEY_HINT, readers)?;
     PrivateKeyDer::from_pem_slice(text.as_bytes()).map_err(|error| {
         if ENCRYPTION_MARKS.iter().any(|mark| text.contains(mark)) {
             let hint = "remove the passphrase with `openssl pkey -in FILE -out NEW_FILE`";
             return invalid_file(name, path, "the key is encrypted", hint);
         }
-        invalid_file(name, path, &describe(&error, "private key", text), KEY_HINT)
+        invalid_file(name, path, &describe(&error, "private key", &text), KEY_HINT)
+    })
+}
+
+/// Reads the text of a PEM file with a private key. `hint` is the fix for a missing file.
+///
+/// # Errors
+/// Fails if the file cannot be read, is accessible to others than `readers`, or is not text.
+pub fn read_key_text(
+    name: &str,
+    path: &Path,
+    hint: &str,
+    readers: Readers,
+) -> Result<Zeroizing<String>, FileError> {
+    decode_pem(name, path, &read_secret(name, path, hint, readers)?, KEY_CONVERSION)
+}
+
+/// Returns the text of the PEM file at `path`. For a file in DER, the error suggests the command
+/// `conversion`.
+fn decode_pem(
+    name: &str,
+    path: &Path,
+    bytes: &[u8],
+    conversion: &str,
+) -> Result<Zeroizing<String>, FileError> {
+    holm_text::decode(bytes).map(Zeroizing::new).map_err(|error| {
+        if bytes.starts_with(&[DER_SEQUENCE_TAG]) {
+            let hint = format!("convert it with `{conversion}`, or with `openssl pkcs12`");
+            return invalid_file(name, path, "it is not PEM, but DER or PKCS #12", &hint);
+        }
+        invalid_file(name, path, &error.to_string(), NotText::HINT)
     })
 }
 

@@ -137,7 +137,9 @@ fn invalid_file_is_named_with_its_cause() {
         ("key.pem", KeyPair::generate().unwrap().serialize_pem(), "does not match the key in"),
         ("key.pem", section("PRIVATE KEY", "AAAA"), "unsupported type or size"),
         ("key.pem", key.replace('\n', " "), "not on a line of its own"),
-        ("key.pem", "0A\x02\x01\0".into(), "binary"),
+        ("key.pem", "0A\x02\x01\0".into(), "not PEM, but DER"),
+        ("key.pem", key.replace('-', "-\0"), "line 1: the text is neither UTF-8"),
+        ("chain.pem", "0A\x02\x01\0".into(), "convert it with `openssl x509 -inform DER"),
         ("chain.pem", key.clone(), "no certificate, but a section `PRIVATE KEY`"),
         ("chain.pem", ca.clone() + &chain, "put the key's certificate first"),
         ("chain.pem", section("CERTIFICATE", "AAAA"), "first certificate is malformed"),
@@ -160,6 +162,18 @@ fn invalid_file_is_named_with_its_cause() {
 
         std::fs::write(&path, original).unwrap();
     }
+}
+
+#[test]
+fn files_in_utf16_are_accepted() {
+    let files = issue(CURRENT, CURRENT);
+    for name in ["chain.pem", "key.pem", "ca.pem"] {
+        let path = files.path().join(name);
+        let text = format!("\u{feff}{}", std::fs::read_to_string(&path).unwrap());
+        let utf16: Vec<u8> = text.encode_utf16().flat_map(u16::to_le_bytes).collect();
+        std::fs::write(path, utf16).unwrap();
+    }
+    assert_eq!(Pair::new(&files, &files, 2100).handshake(), Ok(Some(HandshakeKind::Full)));
 }
 
 #[test]

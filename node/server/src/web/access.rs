@@ -6,6 +6,7 @@
 
 mod grant;
 
+use base16ct::lower as hex;
 pub use grant::{Grant, InvalidGrant, TokenRole};
 use holm_runtime::config::settings::FileToken;
 use holm_state::digest;
@@ -137,7 +138,9 @@ impl Token {
     pub fn generate() -> std::io::Result<Self> {
         let mut random = Zeroizing::new([0; TOKEN_BYTES]);
         getrandom::fill(&mut random[..]).map_err(std::io::Error::other)?;
-        Ok(Self(Zeroizing::new(format!("{TOKEN_PREFIX}{}", *encode_hex(&random[..])))))
+
+        let digits = Zeroizing::new(hex::encode_string(&random[..]));
+        Ok(Self(Zeroizing::new([TOKEN_PREFIX, &digits].concat())))
     }
 
     /// Returns the token's text. Send the text only to members, and store it in a file that no
@@ -194,7 +197,7 @@ impl FromStr for TokenHash {
 
 impl fmt::Display for TokenHash {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{HASH_PREFIX}{}", *encode_hex(&self.0))
+        write!(f, "{HASH_PREFIX}{}", hex::encode_string(&self.0))
     }
 }
 
@@ -319,7 +322,7 @@ impl FromStr for Role {
 /// client's `key`. The result is the same on every member.
 pub(crate) fn private_idempotency_key(authorization: &[u8], key: &[u8]) -> String {
     let token = parse_bearer(authorization).unwrap_or_default();
-    encode_hex(&digest::hash_parts(&[b"holm private key", token, key])).as_str().to_owned()
+    hex::encode_string(&digest::hash_parts(&[b"holm private key", token, key]))
 }
 
 /// Extracts the token from a header value of the form `Bearer TOKEN`.
@@ -328,29 +331,9 @@ pub(crate) fn parse_bearer(header: &[u8]) -> Option<&[u8]> {
     scheme.eq_ignore_ascii_case(b"Bearer ").then(|| token.trim_ascii())
 }
 
-fn encode_hex(bytes: &[u8]) -> Zeroizing<String> {
-    const DIGITS: &[u8; 16] = b"0123456789abcdef";
-    let digits = bytes.iter().flat_map(|byte| [byte >> 4, byte & 0x0f]);
-    Zeroizing::new(digits.map(|digit| char::from(DIGITS[usize::from(digit)])).collect())
-}
-
 /// Decodes exactly 64 lowercase hexadecimal digits.
 fn decode_hex(text: &str) -> Option<[u8; 32]> {
-    let mut bytes = [0; 32];
-    let digit = |byte: u8| match byte {
-        b'0'..=b'9' => Some(byte - b'0'),
-        b'a'..=b'f' => Some(byte - b'a' + 10),
-        _ => None,
-    };
-
-    if text.len() != 2 * bytes.len() {
-        return None;
-    }
-
-    for (byte, pair) in bytes.iter_mut().zip(text.as_bytes().chunks(2)) {
-        *byte = digit(pair[0])? << 4 | digit(pair[1])?;
-    }
-    Some(bytes)
+    hex::decode(text, &mut [0; 32]).ok()?.try_into().ok()
 }
 
 #[cfg(test)]

@@ -243,9 +243,8 @@ fn expired_certificates_are_reported_until_replaced() {
     install(&cluster, 1, "");
     install(&cluster, 2, &cluster.read("expired.pem"));
 
-    let expired = |setting: &str| {
-        format!("certificate 2 in {setting} (old) expired on Fri, 01 Jan 2021 00:00:00 GMT")
-    };
+    let expired =
+        |setting: &str| format!("certificate 2 in {setting} (old) expired on 2021-01-01T00:00:00Z");
     let check = cluster.holm(2, "serve --check --config node2/holm.toml").ok();
     assert_contains(&check, &format!("warning: {}", expired("tls_cert")));
 

@@ -34,7 +34,7 @@ pub(super) fn read<S: Simulator>(path: &Path, simulator: &S) -> Result<S::Plan, 
 }
 
 pub(super) fn read_text(path: &Path) -> Result<String, String> {
-    std::fs::read_to_string(path)
+    holm_text::read(path)
         .map_err(|error| format!("reading {} failed: {error}; name a schedule", path.display()))
 }
 

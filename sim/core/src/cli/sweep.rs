@@ -175,7 +175,7 @@ pub(super) fn merge(seeds: Option<Range<u64>>, files: &[PathBuf], format: Format
     let mut builds = BTreeSet::new();
     let mut seen_seeds = BTreeSet::new();
     for path in files {
-        let text = std::fs::read_to_string(path)
+        let text = holm_text::read(path)
             .map_err(|error| format!("reading {} failed: {error}", path.display()))?;
         for (line, text) in (1..).zip(text.lines()) {
             let line_error = |problem: &str| {

@@ -16,10 +16,10 @@ impl KnownSeeds {
     /// Reads a file with lines `MUTATION SEED`, in which `#` begins a comment.
     pub(in crate::cli) fn read(path: &Path) -> Result<Self, String> {
         let name = path.display();
-        let text = std::fs::read_to_string(path).map_err(|error| format!("{name}: {error}"))?;
+        let text = holm_text::read(path).map_err(|error| format!("{name}: {error}"))?;
 
         let mut seeds = BTreeMap::new();
-        for (number, line) in (1..).zip(text.trim_start_matches('\u{feff}').lines()) {
+        for (number, line) in (1..).zip(text.lines()) {
             let problem = |what| format!("{name}, line {number}: {what}");
             let content = line.split('#').next().unwrap_or_default();
             match content.split_whitespace().collect::<Vec<_>>()[..] {

@@ -11,18 +11,18 @@
 
 use base64ct::{Base64, Encoding};
 use holm_runtime::store::Put;
-use holm_server::encoding::{from_json, to_utf8};
 use holm_server::http::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
+use holm_server::json::from_json_text;
 use holm_server::units::TTL_MAX;
 use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 use std::fmt::Write;
-use std::io::{self, BufRead, Read};
+use std::io::{BufRead, Read};
 use std::time::Duration;
 
 const VERSION: u64 = 1;
-/// The maximum length of a line. The largest value fits even as escaped text in UTF-16.
+/// The maximum length of a line. The largest value fits even as escaped text.
 const LINE_BYTES_MAX: usize = 16 * VALUE_BYTES_MAX;
 
 const RECORD_HINT: &str = "expected one JSON object per line, as `holm kv export` or `jq -c` \
@@ -84,9 +84,7 @@ pub(super) fn is_export(input: &[u8]) -> bool {
 
 /// Reads and validates the records of a file, one line at a time. Errors never contain a value.
 pub(super) struct Reader<R> {
-    input: R,
-    /// The encoded line feed, once the first bytes have revealed the encoding.
-    line_feed: Option<&'static [u8]>,
+    input: holm_text::Reader<R>,
     line_number: u64,
     is_empty: bool,
     /// The number of records since the header, while its trailer is still expected.
@@ -94,8 +92,9 @@ pub(super) struct Reader<R> {
 }
 
 impl<R: BufRead> Reader<R> {
-    pub(super) const fn new(input: R) -> Self {
-        Self { input, line_feed: None, line_number: 0, is_empty: true, records_since_header: None }
+    pub(super) fn new(input: R) -> Self {
+        let input = holm_text::Reader::new(input);
+        Self { input, line_number: 0, is_empty: true, records_since_header: None }
     }
 
     /// Returns the next record, or `None` at the end of a complete file.
@@ -141,23 +140,17 @@ impl<R: BufRead> Reader<R> {
     fn next_line(&mut self) -> Result<Option<Line>, String> {
         loop {
             self.line_number += 1;
-            let bytes = self.read_line().map_err(|error| format!("cannot be read: {error}"))?;
-            if bytes.is_empty() {
+            let text = self.read_line()?;
+            if text.is_empty() {
                 return Ok(None);
             }
-            if bytes.len() > LINE_BYTES_MAX {
-                return Err(format!("the line exceeds {LINE_BYTES_MAX} bytes; {RECORD_HINT}"));
-            }
-
-            let text = to_utf8(&bytes).map_err(|problem| format!("the text {problem}"))?;
             if text.trim().is_empty() {
                 continue;
             }
 
             // serde would also accept an array of the fields.
             let is_object = text.trim_start().starts_with('{');
-            let line =
-                if is_object { from_json(text.as_bytes()) } else { Err("not an object".into()) };
+            let line = if is_object { from_json_text(&text) } else { Err("not an object".into()) };
             return line.map(Some).map_err(|problem| {
                 if self.records_since_header.is_some() && !text.ends_with('\n') {
                     return format!("the export is truncated; {TRUNCATED_HINT}");
@@ -170,33 +163,16 @@ impl<R: BufRead> Reader<R> {
         }
     }
 
-    /// Reads the bytes up to and including the next line feed, in UTF-8 or UTF-16. Stops soon after
-    /// [`LINE_BYTES_MAX`].
-    fn read_line(&mut self) -> io::Result<Vec<u8>> {
-        let mut input = (&mut self.input).take(LINE_BYTES_MAX as u64 + 1);
+    /// Reads the text up to and including the next line feed.
+    fn read_line(&mut self) -> Result<String, String> {
         let mut line = Vec::new();
+        let mut input = (&mut self.input).take(LINE_BYTES_MAX as u64 + 1);
+        input.read_until(b'\n', &mut line).map_err(|error| format!("cannot be read: {error}"))?;
 
-        // UTF-16 shows in the first two bytes, as a byte order mark or as the zero byte of an ASCII
-        // character.
-        let line_feed = match self.line_feed {
-            Some(line_feed) => line_feed,
-            None => {
-                input.by_ref().take(2).read_to_end(&mut line)?;
-                *self.line_feed.insert(match line[..] {
-                    [0xff, 0xfe] | [_, 0] => b"\n\0",
-                    [0xfe, 0xff] | [0, _] => b"\0\n",
-                    _ => b"\n",
-                })
-            }
-        };
-
-        // In UTF-16, the same bytes at an odd offset belong to two other characters.
-        while !(line.ends_with(line_feed) && line.len().is_multiple_of(line_feed.len())) {
-            if input.read_until(line_feed[line_feed.len() - 1], &mut line)? == 0 {
-                break;
-            }
+        if line.len() > LINE_BYTES_MAX {
+            return Err(format!("the line exceeds {LINE_BYTES_MAX} bytes; {RECORD_HINT}"));
         }
-        Ok(line)
+        Ok(String::from_utf8(line).expect("the decoder yields UTF-8"))
     }
 }
 
@@ -236,7 +212,7 @@ pub(crate) fn fuzz(data: &[u8]) -> bool {
     const BUFFER_BYTES: usize = 4_096;
 
     let read = |bytes: &[u8], buffer_bytes| {
-        let mut reader = Reader::new(io::BufReader::with_capacity(buffer_bytes, bytes));
+        let mut reader = Reader::new(std::io::BufReader::with_capacity(buffer_bytes, bytes));
         std::iter::from_fn(|| reader.next_record().transpose()).collect::<Result<Vec<_>, _>>()
     };
     let records = read(data, BUFFER_BYTES);
@@ -260,8 +236,7 @@ pub(crate) fn fuzz(data: &[u8]) -> bool {
 mod tests {
     use super::*;
 
-    /// In UTF-16, this key contains the bytes of a line feed across two characters.
-    const KEY: &str = "\u{a41}\u{100}\u{a41}🦀";
+    const KEY: &str = "é🦀";
 
     fn read(input: &[u8]) -> Result<Vec<Record>, String> {
         let mut reader = Reader::new(input);
@@ -278,17 +253,17 @@ mod tests {
     fn encodings_yield_the_same_records() {
         let put = Put { value: vec![0xff, 0].into(), ttl_ms: Some(5) };
         let records = vec![(KEY.to_owned(), Some(put)), ("b".to_owned(), None)];
-        let unescaped = export().replace(r"\u0a41\u0100\u0a41\ud83e\udd80", KEY);
+        let unescaped = export().replace(r"\u00e9\ud83e\udd80", KEY);
         assert!(export().is_ascii() && unescaped.contains(KEY));
         let windows = format!("\u{feff}{}\r\n", unescaped.replace('\n', "\r\n"));
-        for text in [export().trim_end().to_owned(), unescaped, windows] {
-            let utf16 = |to_bytes: fn(u16) -> [u8; 2]| text.encode_utf16().flat_map(to_bytes);
-            let (little, big) = (utf16(u16::to_le_bytes), utf16(u16::to_be_bytes));
-            for bytes in [text.clone().into_bytes(), little.collect(), big.collect()] {
-                assert_eq!(read(&bytes).as_ref(), Ok(&records), "{bytes:?}");
-                assert!(is_export(&bytes));
-            }
+        let utf16: Vec<u8> = windows.encode_utf16().flat_map(u16::to_le_bytes).collect();
+        for bytes in [export().trim_end().as_bytes(), unescaped.as_bytes(), &utf16] {
+            assert_eq!(read(bytes).as_ref(), Ok(&records), "{bytes:?}");
+            assert!(is_export(bytes));
         }
+
+        let error = read(b"\n{\"key\":\"caf\xe9\",\"text\":\"\"}").unwrap_err();
+        assert!(error.starts_with("line 2: ") && error.ends_with("as UTF-8"), "{error}");
     }
 
     #[test]

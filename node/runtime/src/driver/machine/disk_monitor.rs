@@ -1,10 +1,10 @@
 //! Watches the disk for what other programs may do at any time: take its space, or delete the
 //! member's files.
 
-use crate::cluster::error::Size;
 use crate::config::stop::Stop;
 use crate::driver::context::Context;
 use crate::health::disk_space::DiskSpace;
+use bytesize::ByteSize;
 use holm_raft_core::bug;
 use holm_wal::Disk;
 use std::io;
@@ -113,7 +113,7 @@ fn publish(cx: &mut Context, space: Option<DiskSpace>, snapshot_bytes: u64) {
     let node = cx.config.node;
     match (previous.filter(DiskSpace::is_low), space.filter(DiskSpace::is_low)) {
         (None, Some(space)) => {
-            let free = Size(space.free_bytes);
+            let free = ByteSize(space.free_bytes);
             tracing::warn!(node, "the disk has only {free} free; free some space, or enlarge it");
         }
         (Some(_), None) => tracing::info!(node, "the disk has enough space again"),

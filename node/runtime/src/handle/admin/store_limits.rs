@@ -5,11 +5,11 @@
 //! limits of all members.
 
 use super::maintenance::{Request, join_all};
-use crate::cluster::error::Size;
 use crate::cluster::members::{Member, MemberRole};
 use crate::config::time::millis;
 use crate::handle::Handle;
 use crate::state::capacity::{Limits, MemberLimits};
+use bytesize::ByteSize;
 use holm_state::usage::LimitCause;
 use serde::{Deserialize, Deserializer, Serialize};
 use std::collections::BTreeMap;
@@ -120,7 +120,7 @@ impl Announcer {
 
         if bytes < voter_bytes / 2 && self.limiting_learner != Some(learner) {
             self.limiting_learner = Some(learner);
-            let limit = Size(bytes);
+            let limit = ByteSize(bytes);
             let hint = "raise its limit, or remove it";
             tracing::warn!("learner {learner} limits the cluster's store to {limit}; {hint}");
         }

@@ -9,7 +9,7 @@
 //! - If that bound does not fit, the member catches up with a linearizable read, and applies the
 //!   command to a clone of the store to measure the growth exactly.
 
-use crate::cluster::error::{Error, Size};
+use crate::cluster::error::Error;
 use crate::driver::interval_factor;
 use crate::handle::admin::store_limits::Announcer;
 use crate::handle::member::machine_type::TrialState;
@@ -17,6 +17,7 @@ use crate::handle::read::Consistency;
 use crate::handle::{Deadline, Handle, WeakHandle};
 use crate::state::capacity::{Capacity, Charge};
 use crate::state::envelope::{Body, Dedup};
+use bytesize::ByteSize;
 use holm_raft_core::bug;
 use holm_raft_core::limit::{self, Limit};
 use holm_state::usage::LimitCause;
@@ -137,8 +138,8 @@ fn log_usage(capacity: &Capacity, node: u64) {
     let Some(limit_node) = usage.limit_node else { return };
 
     let describe = || {
-        let bytes = Size(usage.bytes);
-        let limit = Size(limit);
+        let bytes = ByteSize(usage.bytes);
+        let limit = ByteSize(limit);
         format!("{percent}% full ({bytes} of {limit}, the limit of member {limit_node})")
     };
     if usage.is_nearly_full() && !capacity.has_warned.swap(true, Relaxed) {

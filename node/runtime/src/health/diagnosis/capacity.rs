@@ -4,6 +4,7 @@ use super::{Problem, ProblemCode, Severity};
 use crate::health::disk_space::DiskSpace;
 use crate::health::report::MemberReport;
 use crate::health::status::DiskState;
+use bytesize::ByteSize;
 use holm_state::usage::StoreUsage;
 
 /// The size of the largest value that the HTTP API accepts.
@@ -31,8 +32,8 @@ pub(super) fn find_low_disk(report: &MemberReport) -> Option<Problem> {
     let id = report.status.node;
     let description = format!(
         "member {id}: disk space is low, {} free for a state of {}",
-        format_size(space.free_bytes),
-        format_size(space.state_bytes)
+        ByteSize(space.free_bytes),
+        ByteSize(space.state_bytes)
     );
     let hint = "free disk space or enlarge the disk, before the member stops writing";
     Some(Severity::Persistent.problem_at(id, ProblemCode::DiskLow, description, hint))
@@ -40,22 +41,11 @@ pub(super) fn find_low_disk(report: &MemberReport) -> Option<Problem> {
 
 /// Describes the size of the store, and its limit.
 pub fn describe_store(store: &StoreUsage) -> String {
-    let size = format_size(store.bytes);
-    match (store.percent(), store.limit_bytes.map(format_size), store.limit_node) {
+    let size = ByteSize(store.bytes);
+    match (store.percent(), store.limit_bytes.map(ByteSize), store.limit_node) {
         (Some(percent), Some(limit), Some(id)) => {
             format!("the store is {percent} % full ({size} of {limit}, the limit of member {id})")
         }
         _ => format!("the store holds {size}, and has no limit"),
-    }
-}
-
-/// Formats a size in the largest binary unit that it reaches.
-fn format_size(bytes: u64) -> String {
-    const UNITS: [(&str, u64); 4] =
-        [("TiB", 1 << 40), ("GiB", 1 << 30), ("MiB", 1 << 20), ("KiB", 1 << 10)];
-
-    match UNITS.into_iter().find(|(_, unit)| bytes >= *unit) {
-        Some((name, unit)) => format!("{:.1} {name}", bytes as f64 / unit as f64),
-        None => format!("{bytes} B"),
     }
 }

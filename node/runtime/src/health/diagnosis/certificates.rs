@@ -9,7 +9,7 @@ const WARNING_PERIOD_MAX: Duration = Duration::from_hours(30 * 24);
 /// Automatic CAs issue certificates for days or hours, and their clients usually renew them when a
 /// third of the lifetime is left. Only the last quarter therefore needs an operator.
 const WARNING_LIFETIME_DIVISOR: u32 = 4;
-/// The last second of the year 9999. A later time may not fit into `SystemTime`.
+/// The last second of the year 9999. A later time has no date, and may not fit into `SystemTime`.
 const DATE_S_MAX: u64 = 253_402_300_799;
 
 /// The settings that name a member's certificate, and the CAs of its clients.
@@ -94,30 +94,9 @@ fn renewal_hint(setting: &str) -> &'static str {
     }
 }
 
-/// Formats the seconds since 1970 like a date in HTTP.
+/// Formats the seconds since 1970 as in RFC 3339.
 fn format_date(seconds: u64) -> String {
-    const DAY_S: u64 = 86_400;
-    const WEEKDAYS: [&str; 7] = ["Thu", "Fri", "Sat", "Sun", "Mon", "Tue", "Wed"];
-    const MONTHS: [&str; 12] =
-        ["Jan", "Feb", "Mar", "Apr", "May", "Jun", "Jul", "Aug", "Sep", "Oct", "Nov", "Dec"];
-
-    let seconds = seconds.min(DATE_S_MAX);
-    let time = format!("{:02}:{:02}:{:02}", seconds / 3_600 % 24, seconds / 60 % 60, seconds % 60);
-    let mut days = seconds / DAY_S;
-    let weekday = WEEKDAYS[(days % 7) as usize];
-
-    let mut year = 1970;
-    loop {
-        let is_leap_year = year % 4 == 0 && (year % 100 != 0 || year % 400 == 0);
-        let lengths = [31, 28 + u64::from(is_leap_year), 31, 30, 31, 30, 31, 31, 30, 31, 30, 31];
-        for (month, length) in MONTHS.into_iter().zip(lengths) {
-            if days < length {
-                return format!("{weekday}, {:02} {month} {year} {time} GMT", days + 1);
-            }
-            days -= length;
-        }
-        year += 1;
-    }
+    humantime::format_rfc3339_seconds(to_time(seconds)).to_string()
 }
 
 #[cfg(test)]
@@ -125,9 +104,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn dates_follow_the_calendar() {
-        assert_eq!(format_date(0), "Thu, 01 Jan 1970 00:00:00 GMT");
-        assert_eq!(format_date(951_786_123), "Tue, 29 Feb 2000 01:02:03 GMT");
-        assert_eq!(format_date(u64::MAX), "Fri, 31 Dec 9999 23:59:59 GMT");
+    fn date_beyond_the_calendar_is_clamped() {
+        assert_eq!(format_date(u64::MAX), "9999-12-31T23:59:59Z");
     }
 }

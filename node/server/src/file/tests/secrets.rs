@@ -146,7 +146,7 @@ fn kubernetes_mount_gets_specific_hint() {
 }
 
 #[test]
-fn bom_is_skipped_and_utf16_is_reported() {
+fn byte_order_mark_is_followed_and_code_page_is_refused() {
     let fixture = Fixture::valid();
     for file in ["secrets", "member.key", "holm.toml"] {
         let path = fixture.dir.path().join(file);
@@ -155,15 +155,11 @@ fn bom_is_skipped_and_utf16_is_reported() {
         assert!(fixture.load(&Overrides::default()).is_ok(), "{file}");
         let utf16: Vec<u8> = text.encode_utf16().flat_map(u16::to_le_bytes).collect();
         fs::write(&path, [&b"\xff\xfe"[..], &utf16].concat()).expect("written");
-        let message = fixture.load_error();
-        assert!(
-            message.contains(file) && message.contains("UTF-16; save the file as UTF-8"),
-            "{message}"
-        );
+        assert!(fixture.load(&Overrides::default()).is_ok(), "{file}");
         fs::write(&path, [b"# caf\xe9\n", text.as_bytes()].concat()).expect("written");
         let message = fixture.load_error();
         assert!(
-            message.contains(file) && message.contains("code page; save the file as"),
+            message.contains(file) && message.contains("mark; save the file as UTF-8"),
             "{message}"
         );
         write_private(&path, &text);

@@ -1,11 +1,11 @@
 //! The handlers of `/v1/members` and `/v1/transfer`, which list and change the membership and
 //! transfer leadership.
 
-use crate::encoding;
 use crate::http::headers::CommonHeaders;
 use crate::http::idempotency::{Attempt, IdempotencyKey, IdempotentOperation};
 use crate::http::input::{BodyInput, Query};
 use crate::http::{App, conditions, input};
+use crate::json::from_json;
 use crate::web::response::{Problem, json_response};
 use axum::extract::{RawQuery, State};
 use axum::http::StatusCode;
@@ -133,7 +133,7 @@ pub(crate) async fn change(
     };
 
     let body = input::read_body(body)?;
-    let change: ChangeBody = encoding::from_json(&body).map_err(|error| {
+    let change: ChangeBody = from_json(&body).map_err(|error| {
         let hint = "send one change as JSON, such as {\"change\":\"promote\",\"node\":4}";
         Problem::bad_request(format!("the body is not a valid membership change: {error}"), hint)
     })?;

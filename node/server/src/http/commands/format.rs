@@ -1,6 +1,5 @@
 //! The parameters and the bodies of the command routes.
 
-use crate::encoding::to_utf8;
 use crate::http::input::Query;
 use crate::web::commands::{RESPONSE_BYTES_MAX, encode_response};
 use crate::web::response::Problem;
@@ -73,7 +72,7 @@ impl Encoding {
 }
 
 fn decode_json<T: DeserializeOwned>(body: &[u8]) -> Result<T, String> {
-    let text = to_utf8(body).map_err(|_| "it is not valid UTF-8 or UTF-16".to_owned())?;
+    let text = holm_text::decode(body).map_err(|error| error.to_string())?;
     serde_json::from_str(&text).map_err(|error| error.to_string())
 }
 

@@ -10,11 +10,11 @@ pub mod details;
 pub mod requests;
 
 use super::counters::unexpected_reply;
-use crate::encoding::from_json;
 use crate::http::headers::CommonHeaders;
 use crate::http::idempotency::IdempotencyKey;
 use crate::http::input::{BodyInput, PathInput, Query};
 use crate::http::{App, NAME_BYTES_MAX, conditions, input};
+use crate::json::from_json;
 use crate::web::access::Grant;
 use crate::web::response::{Problem, json_response};
 use axum::extract::rejection::PathRejection;

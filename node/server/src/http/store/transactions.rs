@@ -3,12 +3,12 @@
 
 use super::couriers;
 use super::keys::WriteResponse;
-use crate::encoding::from_json;
 use crate::http::headers::CommonHeaders;
 use crate::http::idempotency::IdempotencyKey;
 use crate::http::input::{BodyInput, Query, TTL_MS_MAX};
 use crate::http::quotas::Reservation;
 use crate::http::{App, ClientInfo, KEY_BYTES_MAX, conditions, input};
+use crate::json::from_json;
 use crate::limits::HttpLimit;
 use crate::web::access::Grant;
 use crate::web::response::Problem;

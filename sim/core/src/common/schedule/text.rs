@@ -52,8 +52,8 @@ impl Format {
 
 /// Returns the number and the words of each line that has more than a comment.
 pub fn split_lines(text: &str) -> impl Iterator<Item = (usize, Vec<&str>)> {
-    // Accept a byte order mark, and the line endings of all systems.
-    let lines = text.trim_start_matches('\u{feff}').lines().flat_map(|line| line.split('\r'));
+    // Accept the line endings of all systems.
+    let lines = text.lines().flat_map(|line| line.split('\r'));
     let lines = lines.map(|line| {
         let content = line.split('#').next().unwrap_or_default();
         content.split_whitespace().collect::<Vec<_>>()
