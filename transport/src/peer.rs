@@ -315,7 +315,6 @@ impl PeerHandle {
             routes.link = None;
             routes.link_error = Some(reason);
         }
-        self.limits().on_link_down();
 
         let dropped = self.queue.close();
         for item in &dropped {
@@ -464,10 +463,7 @@ impl PeerHandle {
         }
 
         match kind {
-            PathKind::Direct => {
-                self.limits().on_pong(timestamp);
-                self.queue.wake();
-            }
+            PathKind::Direct => self.queue.wake(),
             PathKind::Relayed => {
                 if let Some(route) = self.relay_route() {
                     route.next_hop.queue.wake();

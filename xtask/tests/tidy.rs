@@ -47,7 +47,7 @@ const LAYERS: [(&str, &str); 4] = [
     (
         "node/runtime/src/",
         "testing fuzzing store_methods rendezvous session handle driver storage state \
-         config messages health cluster",
+         config messages health cluster legacy",
     ),
     (
         "sim/src/",
@@ -202,7 +202,7 @@ fn modules_import_only_lower_layers() {
 
 #[test]
 fn generic_node_does_not_name_the_store() {
-    let exempt = ["store_methods", "lib.rs", "compat.rs", "fuzzing", "testing"];
+    let exempt = ["store_methods", "lib.rs", "legacy.rs", "fuzzing", "testing"];
     for (name, text) in sources().iter().filter(|(name, _)| !name.contains("/tests")) {
         let Some(path) = name.strip_prefix("node/runtime/src/") else { continue };
         let code = shipped(text).replace("crate::store", "holm_store");

@@ -456,7 +456,7 @@ impl Driver {
     /// Sends a message, a range of entries or a snapshot chunk, as the Raft core has requested.
     fn send_outbound(&mut self, outbound: Outbound) -> Result<(), Stop> {
         // Send nothing that the peer's build may be too old to apply.
-        if !self.peers.negotiation.allows(&mut self.cx, &outbound) {
+        if !peers::negotiation::allows(&mut self.cx, &outbound) {
             return Ok(());
         }
 

@@ -9,13 +9,13 @@
 extern crate madsim_tokio as tokio;
 
 pub mod cluster;
-mod compat;
 pub mod config;
 pub mod driver;
 #[cfg(any(test, feature = "fuzzing"))]
 pub mod fuzzing;
 pub mod handle;
 pub mod health;
+mod legacy;
 mod messages;
 pub mod rendezvous;
 pub mod session;

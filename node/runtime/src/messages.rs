@@ -5,5 +5,7 @@ pub(crate) mod control;
 pub(crate) mod endorsement;
 pub(crate) mod identity;
 pub(crate) mod join_protocol;
+pub(crate) mod maintenance;
 pub(crate) mod message_batch;
 pub(crate) mod origin;
+pub(crate) mod status;

@@ -276,17 +276,13 @@ holm_raft_core::mutations! {
     VersionRaisedOneShort,
     /// A member knows only the capabilities of its connected peers.
     CapabilitiesForgotten,
-    /// An absent voter's confirmation counts although the others could not refuse a downgrade.
+    /// An absent member is assumed to support whatever is needed.
     AbsentVoterAlwaysTrusted,
     /// A member remembers a peer's first build instead of its latest one.
     FirstConfirmationKept,
-    /// Replies are evicted although a member's build lacks that command.
-    EvictionNotNegotiated,
-    /// A peer gets entries and snapshots before it has confirmed the features in use.
+    /// A peer gets entries and snapshots before it has confirmed its capabilities.
     UnconfirmedPeerGetsData,
-    /// A batch in the log does not rule out older builds.
-    BatchesNotInUse,
-    /// A peer gets the control messages of the current release, whatever its build.
+    /// A peer is admitted however old its release is.
     PeersAssumedCurrent,
     /// A table does not report removed keys.
     RemovalForgotten,

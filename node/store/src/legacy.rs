@@ -13,19 +13,6 @@ pub(crate) enum Format {
 }
 
 impl<V, Q, A> Step<V, Q, A> {
-    /// Converts the step to its equivalent in version 0.1.1. Steps without such an equivalent are
-    /// returned unchanged.
-    #[doc(hidden)]
-    pub fn downgraded(self) -> Self {
-        match self {
-            Self::RequestWithId { name, epoch, request, .. } => {
-                Self::Request { name, epoch, request }
-            }
-            Self::TakeChecked { epoch, delivery, .. } => Self::Take { epoch, delivery },
-            other => other,
-        }
-    }
-
     /// Returns `Released` if Holm 0.1.1 can decode this command, and `Extended` otherwise.
     pub(crate) const fn format(&self) -> Format {
         match self {

@@ -94,8 +94,6 @@ struct Connection {
     expected: Position,
     /// Whether a response has failed the open check.
     is_suspect: bool,
-    /// Whether the peer runs a version that exchanges no reports.
-    is_outdated: bool,
     /// The term in which the peer leads, with a history that agrees with this member's.
     verified_term: Term,
     /// The last entry that the peer has reported as committed, if that agrees with this member.
@@ -151,7 +149,7 @@ impl Raft {
     }
 
     /// Handles a peer's report.
-    pub(crate) fn receive_report(&mut self, from: MemberId, report: &Report) {
+    fn receive_report(&mut self, from: MemberId, report: &Report) {
         if report.sender != from.incarnation {
             return;
         }
@@ -174,7 +172,7 @@ impl Raft {
         let is_for_this_boot = report.request.boot == self.core.config.boot;
         match report.kind {
             Kind::Request => self.send_report(from, Kind::Response, Some(report)),
-            Kind::Response | Kind::Substitute if is_for_this_boot => {
+            Kind::Response if is_for_this_boot => {
                 let comparable_report = is_comparable.then_some(report);
                 self.core.on_response(from, report.request.round, comparable_report);
             }
@@ -458,7 +456,6 @@ impl Core {
 
         let is_poll = connection.awaits(round);
         connection.response_round = connection.response_round.max(round);
-        connection.is_outdated = report.is_some_and(|report| report.kind == Kind::Substitute);
 
         bug!(DelayedResponseEndsCheck => if let Some(open) = &mut connection.check_round {
             *open = round;
@@ -617,10 +614,7 @@ impl Exchange {
             return;
         };
 
-        // A substitute may be slightly stale, so only a second failure raises the alarm.
-        if connection.is_suspect || !connection.is_outdated {
-            self.rollbacks.entry(peer).or_insert(rollback);
-        }
+        self.rollbacks.entry(peer).or_insert(rollback);
         connection.is_suspect = true;
 
         self.round += 1;
@@ -634,8 +628,8 @@ impl Exchange {
         let expected = connection.expected;
         let mut bound = report.bounds.get(&peer).copied().unwrap_or_default();
 
-        // A peer of an older version keeps running, and a leader may bring it up to date. It must
-        // still not vote in the term whose vote it may have lost.
+        // A leader may bring the peer up to date before it stops. It must still not vote in the
+        // term whose vote it may have lost.
         if connection.is_suspect && self.rollbacks.contains_key(&peer) {
             bound.voted = expected.progress.term.max(expected.voted).next();
         }

@@ -1,6 +1,6 @@
 //! [`Input`]: everything that a driver tells the core.
 
-use crate::extensions::{Announcement, PeerLink, Report};
+use crate::extensions::{Announcement, PeerLink};
 use crate::vocabulary::{
     Configuration, EntryId, Index, Leave, LogStart, Member, MemberId, Message, NodeId, Persist,
     RequestNumber, SnapshotId, Step, Switch, WriteNumber,
@@ -183,14 +183,6 @@ pub enum Input {
         member: MemberId,
         /// The last acknowledged index.
         matched: Index,
-    },
-    /// The driver's [substitute](Report::substitute) for the control message of a peer that sends
-    /// none, such as one of version 0.1.2.
-    Substitute {
-        /// The peer.
-        from: MemberId,
-        /// The peer's term and last index.
-        report: Box<Report>,
     },
     /// Like [`Stored::committed`], for an entry of which the driver learns after the start, for
     /// example from a database that has applied it.

@@ -46,7 +46,6 @@ impl Raft {
             // The network.
             Input::Message(message) => observe(Probe::Screened(self.on_message(message))),
             Input::Control { from, data } => self.on_control(from, &data),
-            Input::Substitute { from, report } => self.receive_report(from, &report),
             Input::Connected(peer) => self.on_connected(peer),
             Input::Disconnected(peer) => self.on_disconnected(peer),
             Input::Links(links) => self.on_links(links),
@@ -121,11 +120,5 @@ const fn may_cause_appends(input: &Input) -> bool {
 }
 
 const fn affects_exchange(input: &Input) -> bool {
-    matches!(
-        input,
-        Input::Control { .. }
-            | Input::Substitute { .. }
-            | Input::Connected(_)
-            | Input::Disconnected(_)
-    )
+    matches!(input, Input::Control { .. } | Input::Connected(_) | Input::Disconnected(_))
 }

@@ -74,12 +74,6 @@ pub enum Probe<'a> {
     Sent(&'a Message),
     /// The driver passes a message to the core.
     Received(&'a Message),
-    /// A data member has received a control message.
-    ControlReceived {
-        from: NodeId,
-        to: NodeId,
-        bytes: &'a [u8],
-    },
     /// An iteration of the event loop has ended, with this `newest` configuration in the log.
     Iteration {
         member: MemberId,

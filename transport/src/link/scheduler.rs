@@ -287,7 +287,6 @@ impl<'a> Scheduler<'a> {
             flow.partial = self.encode_item(out, item, Flags::NONE, bytes_max);
         }
         self.encode_fragment(out, flow, bytes_max);
-        self.peer.limits().on_sent(out.pending_bytes() - bytes_before, self.now);
 
         if routed.is_some() {
             self.record_data(out, routed.as_ref(), bytes_before);

@@ -7,18 +7,12 @@
 //! │ frame       │ relay queue │ timestamp in microseconds │   the number in a ping
 //! └─────────────┴─────────────┴───────────────────────────┘
 //! ```
-//! Each size is a binary logarithm, rounded down. Versions up to 0.1.3 send zeros there, and echo
-//! any number. They close the connection on a frame above their limit, which is how [`PeerLimits`]
-//! discovers that limit.
-//!
-//! The limits can't travel in the handshake, because insecure routes through relays have none. Nor
-//! can they travel in the link-state record, because earlier versions reject a longer one. Every
-//! version echoes and relays any ping.
+//! Each size is a binary logarithm, rounded down. The limits can't travel in the handshake, because
+//! insecure routes through relays have none.
 
 use crate::config::Limits;
 use crate::peer::ProcessId;
 use holm_raft_core::bug;
-use std::time::Duration;
 
 const SIZE_BITS: u32 = 5;
 const EXPONENT_MAX: u64 = (1 << SIZE_BITS) - 1;
@@ -26,8 +20,6 @@ const FRAME_SHIFT: u32 = u64::BITS - SIZE_BITS;
 const RELAY_QUEUE_SHIFT: u32 = FRAME_SHIFT - SIZE_BITS;
 /// The bits of the number in a ping or pong that hold the timestamp.
 pub(crate) const TIMESTAMP_MASK: u64 = (1 << RELAY_QUEUE_SHIFT) - 1;
-/// Timestamps are made unique, so they may be ahead of the clock by up to this much.
-const TIMESTAMP_ERROR: Duration = Duration::from_millis(1);
 
 /// The `frame_bytes_max` and `relay_queue_bytes_max` of a member, or the smallest on a route.
 /// Invariant: both are at least [`Limits::FRAME_BYTES_LEAST`].
@@ -44,18 +36,6 @@ pub(crate) struct PeerLimits {
     process: Option<ProcessId>,
     /// The limits in the peer's latest ping.
     announced: Option<SizeLimits>,
-    /// The frame limit that closed connections suggest, for a peer that announces none.
-    inferred_frame_bytes: Option<usize>,
-    /// The size of the largest frame that the peer is known to have accepted.
-    accepted_frame_bytes: usize,
-    /// The largest frame beyond that size on the current link.
-    unconfirmed: Option<SentFrame>,
-}
-
-#[derive(Clone, Copy, Debug)]
-struct SentFrame {
-    bytes: usize,
-    sent_at: Duration,
 }
 
 impl SizeLimits {
@@ -99,8 +79,7 @@ impl PeerLimits {
     /// Returns the size of the largest frame to send to or through the peer.
     pub(crate) fn frame_bytes(&self) -> usize {
         bug!(FrameLimitsMustMatch => return Limits::FRAME_BYTES_MOST);
-        let announced = self.announced.map(|limits| limits.frame_bytes);
-        announced.or(self.inferred_frame_bytes).unwrap_or(Limits::FRAME_BYTES_DEFAULT)
+        self.announced.map_or(Limits::FRAME_BYTES_DEFAULT, |limits| limits.frame_bytes)
     }
 
     /// Records the limits in a ping from the peer. Returns whether they have changed.
@@ -112,31 +91,7 @@ impl PeerLimits {
     /// Forgets everything if the peer has restarted, perhaps with another version or settings.
     pub(crate) fn on_link_up(&mut self, process: ProcessId) {
         if self.process != Some(process) {
-            *self = Self { process: Some(process), ..Self::default() };
-        }
-    }
-
-    /// Records a frame of this member on the direct link.
-    pub(crate) fn on_sent(&mut self, bytes: usize, now: Duration) {
-        let largest = self.unconfirmed.map_or(self.accepted_frame_bytes, |frame| frame.bytes);
-        if bytes > largest.max(Limits::FRAME_BYTES_LEAST) {
-            self.unconfirmed = Some(SentFrame { bytes, sent_at: now });
-        }
-    }
-
-    /// Records a pong on the direct link, which confirms the frames before its ping.
-    pub(crate) fn on_pong(&mut self, timestamp: u64) {
-        let pinged_at = Duration::from_micros(timestamp).saturating_sub(TIMESTAMP_ERROR);
-        if let Some(frame) = self.unconfirmed.take_if(|frame| frame.sent_at < pinged_at) {
-            self.accepted_frame_bytes = frame.bytes;
-        }
-    }
-
-    /// Lowers the inferred limit if the peer may have closed the link because of a frame's size.
-    pub(crate) fn on_link_down(&mut self) {
-        if let Some(frame) = self.unconfirmed.take() {
-            let power_below = frame.bytes.next_power_of_two() / 2;
-            self.inferred_frame_bytes = Some(power_below.max(self.accepted_frame_bytes));
+            *self = Self { process: Some(process), announced: None };
         }
     }
 }
@@ -144,7 +99,6 @@ impl PeerLimits {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use holm_raft_core::{Incarnation, MemberId, NodeId};
 
     #[test]
     fn ping_announces_rounded_sizes() {
@@ -152,23 +106,5 @@ mod tests {
         assert_eq!(number, 0x8d80_0000_0000_0007);
         assert_eq!(SizeLimits::decode_ping(number), Some(SizeLimits::of(&Limits::default())));
         assert_eq!(SizeLimits::decode_ping(TIMESTAMP_MASK), None);
-    }
-
-    #[test]
-    fn only_unconfirmed_size_lowers_limit_until_restart() {
-        let mut peer = PeerLimits::default();
-        peer.on_sent(5_000, Duration::ZERO);
-        peer.on_pong(10_000);
-        peer.on_sent(5_000, Duration::from_secs(1));
-        peer.on_link_down();
-        assert_eq!(peer.frame_bytes(), Limits::FRAME_BYTES_DEFAULT);
-
-        peer.on_sent(20_000, Duration::from_secs(2));
-        peer.on_pong(2_000_000);
-        peer.on_link_down();
-        assert_eq!(peer.frame_bytes(), 16 << 10);
-
-        peer.on_link_up(ProcessId::new(MemberId::new(NodeId(2), Incarnation(2)), 7));
-        assert_eq!(peer.frame_bytes(), Limits::FRAME_BYTES_DEFAULT);
     }
 }

@@ -1,5 +1,4 @@
-//! Members whose frame and relay queue sizes differ. A `RawPeer` stands for a version that
-//! announces no limits.
+//! Members whose frame and relay queue sizes differ.
 
 use super::*;
 use crate::Adaptation;
@@ -77,20 +76,7 @@ async fn link_uses_smaller_frame_limit() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn frames_shrink_while_older_version_closes_link() {
-    let (mut one, address) = start_acceptor(LARGE_FRAME_BYTES).await;
-    for expected in [128, 64, 32, 16, 8, 4, 2, 1, 1] {
-        let mut two = RawPeer::connect_insecure(&address, member(2), 7, one.me).await;
-        one.expect_up(member(2)).await;
-        assert_eq!(first_frame_kibibytes(&one, &mut two).await, expected);
-
-        drop(two);
-        one.expect_down(member(2)).await;
-    }
-}
-
-#[tokio::test(start_paused = true)]
-async fn larger_frame_of_older_version_is_accepted() {
+async fn larger_frame_before_first_ping_is_accepted() {
     let (mut one, address) = start_acceptor(SMALL_FRAME_BYTES).await;
     let mut two = RawPeer::connect_insecure(&address, member(2), 7, one.me).await;
     one.expect_up(member(2)).await;

@@ -4,43 +4,18 @@ use holm_raft_core::bug;
 use holm_state::extension::Extension;
 use serde::{Deserialize, Serialize};
 
+/// The lowest protocol level of a peer, which is that of 0.1.5 and 0.1.6.
+const OLDEST_PROTOCOL: u8 = 4;
+
 /// A feature that not every build has.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Capability {
-    /// A group of commands of the built-in store.
-    Extension(Extension),
+    /// A level of Holm's own messages and log entries.
+    Protocol(u8),
     /// A version of the application's state.
     Version(u32),
     /// Like `Version`, without waiting for `Node::raise_version`.
     AutomaticVersion(u32),
-    /// Several commands in one log entry.
-    Batches,
-    /// A configuration with a witness.
-    Witness,
-    /// Several forwarded proposals in one message.
-    MessageBatches,
-    MaintenanceCalls,
-    EncryptedTickets,
-    /// As the witness, the member forwards introductions.
-    ForwardsIntroductions,
-    /// The system command `EvictLargeReplies`.
-    ReplyEviction,
-    /// The member sends its database to a member that has lost its own.
-    FetchCalls,
-    /// As the leader, the member withholds the log from an outdated learner.
-    RefusesLearners,
-    /// The member does the same for an outdated voter.
-    RefusesVoters,
-    /// The member decodes the causes of errors in the response to a status call.
-    ErrorCauses,
-    /// The system command `SetInitialVersion`, which the member proposes as a first leader.
-    InitialVersion,
-    /// The member recognizes a retry whatever the order of its hash maps.
-    UnorderedFingerprints,
-    /// The member forms a cluster from a staged backup.
-    StagedRestores,
-    /// The member opens a session token that names its state version.
-    VersionedTokens,
 }
 
 /// A set of capabilities. Each field is a level that includes all lower ones. The fields are sent
@@ -55,7 +30,33 @@ pub(crate) struct Capabilities {
     pub(crate) automatic_version: u32,
 }
 
+/// A voter's id and incarnation, its capabilities, and their age in milliseconds, if known.
+pub(crate) type AgedConfirmation = ((u64, u64), Capabilities, Option<u64>);
+
+impl From<Capability> for Capabilities {
+    /// Returns the capabilities of every build that has `capability`.
+    fn from(capability: Capability) -> Self {
+        match capability {
+            Capability::Protocol(protocol) => Self { protocol, ..Self::default() },
+            Capability::Version(version) => Self { version, ..Self::default() },
+            Capability::AutomaticVersion(version) => {
+                Self { version, automatic_version: version, ..Self::default() }
+            }
+        }
+    }
+}
+
 impl Capabilities {
+    /// The capabilities of this build, apart from the application's versions.
+    pub(crate) const CURRENT: Self =
+        Self { protocol: 4, extension: Extension::NEWEST as u8, version: 0, automatic_version: 0 };
+
+    /// Whether this is a release of Holm that can't share a cluster with this one.
+    pub(crate) fn is_too_old(self) -> bool {
+        bug!(PeersAssumedCurrent => return false);
+        !self.includes(Capability::Protocol(OLDEST_PROTOCOL))
+    }
+
     pub(crate) fn includes(self, other: impl Into<Self>) -> bool {
         self.union(other) == self
     }
@@ -132,40 +133,25 @@ impl Survey {
         Ok(self.members.iter().map(assumed).reduce(Capabilities::intersection).unwrap_or_default())
     }
 
-    /// Returns whether a member lacked `capability` at its latest confirmation.
-    pub(crate) fn is_known_to_lack(&self, capability: Capability) -> bool {
-        self.members.iter().any(|member| {
-            let is_known = member.presence == Presence::Confirmed
-                || member.capabilities != Capabilities::default();
-            is_known && !member.capabilities.includes(capability)
-        })
-    }
-
     /// Returns the capabilities to assume of `member`. An absent member may return with an older
     /// build, so it gets credit only if the others can refuse it and continue without it.
     fn assume(&self, member: &MemberSupport, needed: Capability) -> Capabilities {
-        let all_voters_have = |capability: Capability| {
-            let mut voters = self.members.iter().filter(|other| !other.is_learner);
-            voters.all(|voter| voter.node == member.node || voter.capabilities.includes(capability))
-        };
-
-        bug!(AbsentVoterAlwaysTrusted => if !member.is_learner { return member.capabilities });
+        bug!(AbsentVoterAlwaysTrusted => if member.presence != Presence::Confirmed {
+            return member.capabilities.union(needed);
+        });
         match (member.presence, needed) {
             (Presence::Confirmed, _) => member.capabilities,
             // Without a quorum, the others can't continue without the absent member.
             _ if !self.has_quorum => Capabilities::default(),
-            // A voter's last confirmation counts if any leader would refuse it after a downgrade.
-            _ if !member.is_learner && all_voters_have(Capability::RefusesVoters) => {
-                member.capabilities
-            }
-            _ if !member.is_learner => Capabilities::default(),
+            // A voter's last confirmation counts, because any leader refuses it after a downgrade.
+            _ if !member.is_learner => member.capabilities,
             // A learner stops by itself at a version that it lacks.
             (_, Capability::Version(_) | Capability::AutomaticVersion(_)) => {
                 Capability::AutomaticVersion(u32::MAX).into()
             }
             // Assuming no more than `needed` keeps the state readable by the most builds.
-            (Presence::Offline, _) if all_voters_have(Capability::RefusesLearners) => needed.into(),
-            _ => Capabilities::default(),
+            (Presence::Offline, _) => needed.into(),
+            (Presence::Pending, _) => Capabilities::default(),
         }
     }
 }
@@ -177,47 +163,31 @@ mod tests {
 
     #[test]
     fn absent_member_counts_only_if_it_can_be_refused() {
-        let [none, couriers, batches] = [0, 2, 3].map(Capabilities::from_extension);
-        let (current, voter, learner) = (Capabilities::CURRENT, false, true);
-        // The columns are member 1, member 2, the quorum, and the extension to use.
-        for (first, second, has_quorum, expected) in [
-            (current, (voter, Offline, current), true, Ok(4)),
-            (current, (voter, Pending, couriers), true, Ok(2)),
-            (current, (voter, Offline, none), true, Err(2)),
-            (current, (voter, Offline, current), false, Err(2)),
-            (batches, (voter, Offline, current), true, Err(2)),
-            (batches, (learner, Offline, none), true, Ok(1)),
-            (current, (learner, Offline, current), true, Ok(1)),
-            (current, (learner, Pending, current), true, Err(2)),
-            (current, (learner, Confirmed, none), true, Err(2)),
-            (couriers, (learner, Offline, current), true, Err(2)),
+        let (voter, learner) = (false, true);
+        let (protocol, version) = (Capability::Protocol(5), Capability::Version(5));
+        // The columns are member 2 with the level that it last confirmed, the quorum, what is
+        // needed, and whether that is permitted.
+        for (second, has_quorum, needed, is_permitted) in [
+            ((voter, Offline, 5), true, version, true),
+            ((voter, Pending, 5), true, protocol, true),
+            ((voter, Offline, 4), true, version, false),
+            ((voter, Offline, 5), false, version, false),
+            ((learner, Offline, 0), true, protocol, true),
+            ((learner, Pending, 5), true, protocol, false),
+            ((learner, Pending, 0), true, version, true),
+            ((learner, Confirmed, 4), true, version, false),
         ] {
-            let member = |(node, (is_learner, presence, capabilities))| MemberSupport {
-                node,
-                is_learner,
-                presence,
-                capabilities,
+            let member = |(node, (is_learner, presence, level))| {
+                let capabilities = Capabilities::from(Capability::Protocol(level))
+                    .union(Capability::Version(u32::from(level)));
+                MemberSupport { node, is_learner, presence, capabilities }
             };
-            let members = [(1, (voter, Confirmed, first)), (2, second)].map(member).into();
-            let survey = Survey { in_use: none, members, has_quorum };
-            let result = survey.permits(Capability::Extension(Extension::Changes));
-            assert_eq!(result.map(|it| it.extension).map_err(|it| it.node), expected, "{second:?}");
-            assert_eq!(survey.unanimous(), none);
-        }
-    }
+            let members = [(1, (voter, Confirmed, 5)), (2, second)].map(member).into();
+            let survey = Survey { in_use: Capabilities::default(), members, has_quorum };
 
-    #[test]
-    fn absent_voter_must_be_able_to_refuse_absent_learner() {
-        let [none, couriers] = [0, 2].map(Capabilities::from_extension);
-        let members =
-            [(1, Confirmed, Capabilities::CURRENT), (2, Offline, couriers), (3, Offline, none)];
-        let member = |(node, presence, capabilities)| MemberSupport {
-            node,
-            is_learner: node == 3,
-            presence,
-            capabilities,
-        };
-        let survey = Survey { in_use: none, members: members.map(member).into(), has_quorum: true };
-        assert_eq!(survey.permits(Capability::Extension(Extension::Changes)).unwrap_err().node, 3);
+            let objector = survey.permits(needed).err().map(|member| member.node);
+            assert_eq!(objector, (!is_permitted).then_some(2), "{second:?}");
+            assert!(!survey.unanimous().includes(needed));
+        }
     }
 }

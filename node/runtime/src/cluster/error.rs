@@ -5,7 +5,7 @@ use bytesize::ByteSize;
 use holm_state::error::ErrorMessage;
 use std::time::Duration;
 
-/// Marks the `Stop::Disk` of a rollback. That released type can't get another variant.
+/// Marks the `Stop::Disk` of a rollback.
 pub const LOST_DATA: &str = "has lost data that it acknowledged";
 /// The reasons for refusing a join ticket that is unknown, expired or used, as sent to the peer.
 pub const TICKET_REFUSALS: [&str; 3] = [

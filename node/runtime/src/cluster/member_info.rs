@@ -7,6 +7,7 @@ use bytes::Bytes;
 use holm_raft_core as raft;
 use holm_raft_core::{Configuration, MemberId};
 use holm_state::digest::digest;
+use holm_topology::WITNESS_WEIGHT;
 use holm_transport::{Epoch, PublicKey};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -36,6 +37,32 @@ pub(crate) enum MemberKind {
         weight: u16,
     },
     Witness,
+}
+
+// Configurations and the field `weight` of a member have the kind as one number.
+impl MemberKind {
+    pub(crate) const fn decode(weight: u16) -> Self {
+        if weight == WITNESS_WEIGHT { Self::Witness } else { Self::Data { weight } }
+    }
+
+    pub(crate) const fn encode(self) -> u16 {
+        match self {
+            Self::Data { weight } => weight,
+            Self::Witness => WITNESS_WEIGHT,
+        }
+    }
+}
+
+impl Serialize for MemberKind {
+    fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.serialize_u16(self.encode())
+    }
+}
+
+impl<'de> Deserialize<'de> for MemberKind {
+    fn deserialize<D: serde::Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        u16::deserialize(deserializer).map(Self::decode)
+    }
 }
 
 /// Returns the cluster epoch of a configuration: the highest epoch in the info of any of its

@@ -14,9 +14,9 @@ const CLIENT_CAS: &str = "client-ca.pem";
 const PEM_LINE_BYTES: usize = 48;
 
 const TOKENS_HEADER: &str = "\n# Other settings go above the first [[tokens]].\n";
-const UNKNOWN_RULES: &str = "the cluster's access rules are unknown, because a member is older \
-    than 0.1.4 or serves no HTTP API; if the cluster has [[tokens]] or tls_client_ca, copy them \
-    into holm.toml before you start this member";
+const UNKNOWN_RULES: &str = "the cluster's access rules are unknown, because a member serves no \
+    HTTP API; if the cluster has [[tokens]] or tls_client_ca, copy them into holm.toml before you \
+    start this member";
 
 /// A new member's settings for authentication and TLS.
 #[derive(Default)]

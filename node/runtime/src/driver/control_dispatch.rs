@@ -102,12 +102,9 @@ impl Driver {
     }
 
     /// Dispatches the response to one of this member's calls. The call number reveals whether the
-    /// call came from the rollback detection, the capability negotiation, or a local caller.
+    /// call came from the capability negotiation or from a local caller.
     fn on_response(&mut self, id: CallId, response: RpcResponse) {
         match response {
-            RpcResponse::Service(Ok(status)) if rollbacks::is_substitute(id.number) => {
-                rollbacks::on_substitute(&mut self.cx, id.member, id.number, &status)
-            }
             RpcResponse::Service(Ok(response)) if negotiation::is_query(&self.cx, id.number) => {
                 negotiation::on_response(&mut self.cx, &self.peers.access, id, &response)
             }
@@ -132,9 +129,9 @@ impl Driver {
                 self.requests.rpc.serve_call(&self.cx, Service::NonMembers, id, request)
             }
 
-            // The caller checks for a disk rollback, and needs the status only from older
-            // versions. This version sends a `ControlMessage::Report` instead.
-            Call::Status if rollbacks::is_substitute(id.number) => {}
+            // With each request for a report, 0.1.6 sends a status call whose number has the
+            // highest bit. It would take a response for that of a member without reports.
+            Call::Status if id.number.number.leading_zeros() == 0 => {}
             Call::Status => {
                 // The caller may compare logs, and the last tick's status lacks newer entries.
                 self.publish_status(None);

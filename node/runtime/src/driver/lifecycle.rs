@@ -9,7 +9,6 @@ mod listening;
 pub(crate) mod phases;
 pub(crate) mod restoration;
 
-use crate::cluster::capabilities::Capability;
 use crate::cluster::members::{IncarnationNumber, StorageKind};
 use crate::config::stop::Stop;
 use crate::driver::context::Context;
@@ -17,7 +16,6 @@ use crate::driver::context::options::DriverOptions;
 use crate::driver::machine::Machine;
 use crate::driver::peers::negotiation;
 use crate::health::description::ClusterDescription;
-use crate::health::error_cause::describe_too_old_to_restore;
 use crate::messages::control::ControlMessage;
 use crate::storage::known_cluster;
 use crate::storage::member_files::Update;
@@ -29,7 +27,7 @@ use initial_version::InitialVersion;
 use intent::{Instructions, Intent};
 use phases::{Action, Event, InputKind, Lifecycle, Observations, Phase, Uptime};
 use restoration::Restoration;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 /// What the storage has recorded of a member's way into its cluster.
@@ -53,8 +51,8 @@ pub(crate) struct Startup {
     is_member: bool,
     /// The member that the marker of an existing cluster names.
     known_cluster: Option<NodeId>,
-    /// The peers for whose backups a restore waits, each with whether its build supports one.
-    unstaged: BTreeMap<NodeId, bool>,
+    /// The peers for whose backups a restore waits.
+    unstaged: BTreeSet<NodeId>,
 }
 
 impl Startup {
@@ -65,7 +63,7 @@ impl Startup {
             known_cluster,
             rescued,
             restoration,
-            mut initial_version,
+            initial_version,
         } = stored;
         let instructions = Instructions {
             mode: options.start_mode(cx.config.start),
@@ -82,10 +80,6 @@ impl Startup {
             Intent::new(instructions, &setup(cx), known_cluster)
         };
 
-        if let Some(wait) = &mut initial_version {
-            wait.is_joining = intent == Intent::Join && !cx.has_cluster();
-        }
-
         let lifecycle = Lifecycle::new(intent, initial_version.is_some());
         let mut startup = Self {
             lifecycle,
@@ -93,7 +87,7 @@ impl Startup {
             initial_version,
             is_member: has_joined || is_formed,
             known_cluster,
-            unstaged: BTreeMap::new(),
+            unstaged: BTreeSet::new(),
         };
         startup.observe_core(cx);
 
@@ -128,11 +122,6 @@ impl Startup {
         let listens_alone =
             self.lifecycle.phase() == Phase::Listening && cx.config.topology.members.len() == 1;
         listens_alone.then_some(Duration::from_millis(listening::LISTEN_MS))
-    }
-
-    /// Whether a restore waits for `node`, whose build does not support it.
-    pub(crate) fn is_too_old_to_restore(&self, node: NodeId) -> bool {
-        self.unstaged.get(&node) == Some(&false)
     }
 
     /// Notices the first configuration, which may also come from a leader.
@@ -319,32 +308,16 @@ impl Startup {
         );
     }
 
-    /// Says once why a restore waits for a peer. The remedy depends on that peer's build.
+    /// Says once that a restore waits for a peer's backup.
     fn log_unstaged_peers(&mut self, cx: &Context) {
         let node = cx.config.node;
         let logged = std::mem::take(&mut self.unstaged);
 
+        // A peer that has announced nothing may still be listening.
         for (peer, has_announced) in self.lifecycle.awaited_peers(&setup(cx)) {
-            let Some(is_supported) = cx.capabilities.supports(peer, Capability::StagedRestores)
-            else {
-                continue;
-            };
-
-            // A peer with a current build may still be listening. An older one never takes part.
-            if is_supported && !has_announced {
-                continue;
-            }
-
-            self.unstaged.insert(peer, is_supported);
-            if logged.get(&peer) == Some(&is_supported) {
-                continue;
-            }
-
-            if is_supported {
+            if has_announced && self.unstaged.insert(peer) && !logged.contains(&peer) {
                 let hint = "stage it there, and restart that member";
                 tracing::warn!(node, "member {peer} has not staged the backup; {hint}");
-            } else {
-                tracing::warn!(node, "member {peer} is refused: {}", describe_too_old_to_restore());
             }
         }
     }

@@ -11,7 +11,7 @@ pub(crate) mod removal_check;
 pub(crate) mod split_detector;
 pub(crate) mod witness;
 
-use crate::compat::releases::AgedConfirmation;
+use crate::cluster::capabilities::AgedConfirmation;
 use crate::config::stop::Stop;
 use crate::driver::context::Context;
 use crate::driver::context::options::DriverOptions;

@@ -9,7 +9,7 @@ use super::peers::negotiation;
 use super::requests::Requests;
 use super::requests::request::DriverRequest;
 use super::requests::rpc::RpcCaller;
-use crate::cluster::capabilities::Capability;
+use crate::cluster::capabilities::Capabilities;
 use crate::cluster::error::Error;
 use crate::config::stop::Stop;
 use crate::messages::control::{Call, CallError};
@@ -143,23 +143,19 @@ impl Driver {
     /// Returns the result of a call that must not or need not be sent to the member `to`. Returns
     /// `None` if the call should be sent.
     fn local_response(&self, to: NodeId, call: &Call) -> Option<Result<Bytes, CallError>> {
-        let has_maintenance = self.cx.capabilities.supports(to, Capability::MaintenanceCalls);
         match call {
             // The request would show the witness application data.
             Call::Service(_) if self.peers.access.is_witness(&self.cx, to) => {
                 Some(Err(CallError::Unserved))
             }
-            // Only a data member with the same state machine and a recent build can supply a copy
-            // of the database.
+            // Only a data member with the same state machine can supply a copy of the database.
             Call::Fetch(_)
                 if self.peers.access.is_witness(&self.cx, to)
                     || self.cx.capabilities.other_state_machine(to).is_some()
-                    || self.cx.capabilities.supports(to, Capability::FetchCalls) != Some(true) =>
+                    || self.cx.capabilities.of_peer(to).is_none_or(Capabilities::is_too_old) =>
             {
                 Some(Err(CallError::Unreachable))
             }
-            // An empty response means that the request is not supported.
-            Call::Maintenance(_) if has_maintenance == Some(false) => Some(Ok(Bytes::new())),
             _ => None,
         }
     }

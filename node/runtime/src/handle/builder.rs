@@ -127,13 +127,11 @@ impl<S: StateMachine> Node<S> {
 }
 
 impl<S: StateMachine> NodeBuilder<S> {
-    /// Makes a simulated member declare the capabilities of an earlier release.
+    /// Makes a simulated member declare a lower protocol level.
     #[cfg(madsim)]
     #[doc(hidden)]
-    pub const fn declare_release(mut self, protocol: u8, extension: u8) -> Self {
-        let capabilities = &mut self.options.driver_options.capabilities;
-        capabilities.protocol = protocol;
-        capabilities.extension = extension;
+    pub const fn declare_protocol(mut self, protocol: u8) -> Self {
+        self.options.driver_options.capabilities.protocol = protocol;
         self
     }
 
@@ -414,7 +412,6 @@ impl StartOptions {
             command_budget,
             backups,
             watch_budget: MemoryBudget::new(Limit::Watches, watches_max),
-            no_old_member_until_ms: Arc::default(),
             baselines: Arc::default(),
             metrics,
         };

@@ -7,7 +7,6 @@
 use crate::StateMachine;
 use crate::cluster::error::Error;
 use crate::cluster::members::{Attempt, Change, ChangeOptions, MembershipError};
-use crate::compat::records::{PutOutcome, RecordKey};
 use crate::config::environment::Clock;
 use crate::config::metrics::Distribution;
 use crate::handle::read::Consistency;
@@ -16,6 +15,7 @@ use crate::health::disk_space::DiskSpace;
 use crate::state::capacity::MemberLimits;
 use crate::state::envelope::IdempotencyKey;
 use crate::state::replica;
+use crate::state::system::records::{PutOutcome, RecordKey};
 use crate::state::system::{Command, SharedState};
 use bytes::Bytes;
 use holm_raft_core::{Index, bug};

@@ -13,21 +13,20 @@ pub(crate) mod server;
 pub use directory::JoinOptions;
 
 use crate::StateMachine;
-use crate::cluster::capabilities::{Capability, Presence};
 use crate::cluster::member_info::MemberInfo;
 use crate::cluster::members::Members;
 use crate::cluster::topology::{FileError, Member, Topology};
-use crate::compat::join_requests::{AT_WITNESS, RefusalCause, fallbacks, is_too_old};
-use crate::compat::records::RESERVATION_PURPOSE;
 use crate::config::Config;
 use crate::config::environment::Environment;
 use crate::config::time::deadline_after;
 use crate::driver::non_member_identity;
 use crate::handle::writes::tickets::{CreateOutcome, MistypedTicket, Ticket, TicketError, Tickets};
-use crate::handle::{Deadline, Handle, Node, Untyped};
+use crate::handle::{Handle, Node, Untyped};
+use crate::health::error_cause::describe_too_old;
 use crate::messages::join_protocol::{
-    Admission, JoinRequest, JoinResponse, ResponseKey, consumer_id, decode, encode,
+    Admission, JoinRequest, JoinResponse, OTHER_VERSION, ResponseKey, consumer_id, decode, encode,
 };
+use crate::state::system::records::RESERVATION_PURPOSE;
 use crate::storage::joined;
 use crate::storage::open::{OpenError, durable_state, open_or_create};
 use holm_raft_core::{Backoff, MemberId, bug};
@@ -141,8 +140,6 @@ impl<S: StateMachine> Node<S> {
     /// any member, but does not count towards a quorum, so it may be offline for any time. If the
     /// new member replaces a voter, that voter is demoted first.
     ///
-    /// The member that the new member contacts must support such tickets.
-    ///
     /// # Errors
     /// As for [`invite`](Self::invite).
     pub async fn invite_learner(
@@ -210,9 +207,7 @@ impl Handle {
     ) -> Result<JoinTicket, TicketError> {
         let tickets = self.tickets(JOIN_PURPOSE);
         let mut ticket = Ticket::generate(&*self.entropy);
-        if self.requires_encrypted_join().await? {
-            ticket.require_encryption();
-        }
+        ticket.require_encryption();
 
         let node = match node {
             Some(node) => node,
@@ -223,22 +218,6 @@ impl Handle {
 
         let cluster = self.status().borrow().cluster.clone();
         Ok(JoinTicket { cluster, node, ticket })
-    }
-
-    /// Returns whether a new ticket must rule out the fallback to plaintext, which a witness could
-    /// trigger by posing as an old data member. Only the response of an old data member permits the
-    /// fallback, because the witness can suppress the responses that it relays.
-    async fn requires_encrypted_join(&self) -> Result<bool, TicketError> {
-        let members = self.members().await?.members;
-        if !members.iter().any(|member| member.is_witness()) {
-            return Ok(false);
-        }
-
-        let deadline = self.attempt_within(&Deadline::new(self.default_timeout()));
-        let support = self.negotiate(Capability::EncryptedTickets, &deadline).await;
-        let has_old_member_responded =
-            matches!(support, Ok(Err(member)) if member.presence == Presence::Confirmed);
-        Ok(!has_old_member_responded)
     }
 
     /// Reserves and returns the next member id that no member and no open invitation (join ticket)
@@ -330,9 +309,7 @@ impl TicketKind {
 
 /// Requests admission to a cluster from the members at `addresses` (`host:port` of their member
 /// ports), trying the addresses in turn until `timeout`. A witness forwards the request to a data
-/// member, and can't read the ticket, alter the request or forge an admission. The exception is a
-/// ticket that was issued while the cluster had no witness, or a data member older than 0.1.3: a
-/// compromised witness can obtain it by posing as such a member.
+/// member, and can't read the ticket, alter the request or forge an admission.
 ///
 /// `config` describes the new member. [`Config::cluster`] and [`Config::node`] must match the
 /// ticket, and [`Config::topology`] needs to list only the new member. If the name of the new
@@ -400,48 +377,24 @@ async fn request_admission(
     let member_id = load_or_create_identity(config, env)?;
     let consumer = consumer_id(member_id, config.security.key_pair().map(KeyPair::public));
 
-    // Only the first, newest format of the request gets an authenticated response.
-    let requests = encode_requests(config, env, &ticket.ticket, consumer, version);
-    let response_key = ResponseKey::new(&ticket.ticket.name().0, consumer, &requests[0]);
+    let request = encode_request(config, env, &ticket.ticket, consumer, version);
+    let response_key = ResponseKey::new(&ticket.ticket.name().0, consumer, &request);
 
-    let mut witnesses = BTreeSet::new();
     let deadline = deadline_after(timeout);
     let mut last_error = "no address was given".to_owned();
     let mut logged_errors = BTreeSet::new();
     let mut backoff = Backoff::NEW;
     for (attempt, address) in addresses.iter().cycle().enumerate() {
-        // Fall back to older formats of the request until the member understands one.
         let round = attempt / addresses.len();
-        let mut response = Ok(None);
-        let mut cause = None;
-        let mut formats_left = requests.len();
-        for request in &requests {
-            let caller = non_member_identity(config, env, member_id);
-            let result = send_request(env, address, caller, request, round, deadline).await;
-            response = result.map(|reply| decode_response(&reply.answer, &response_key, ticket));
-            cause = response.as_ref().ok().and_then(|response| response.as_ref()?.refusal_cause());
-            if cause != Some(RefusalCause::OtherVersion) {
-                break;
-            }
-            formats_left -= 1;
-        }
+        let caller = non_member_identity(config, env, member_id);
+        let result = send_request(env, address, caller, &request, round, deadline).await;
 
-        let is_too_old = |cause| is_too_old(&ticket.ticket, cause, formats_left);
-        let error = match response {
+        let error = match result.map(|reply| decode_response(&reply.answer, &response_key)) {
             Err(error) => error.to_string(),
             Ok(None) => format!("{address} runs another version of holm"),
             // The ticket remains valid for this storage at the other members.
-            _ if cause.is_some_and(is_too_old) => {
-                format!("{address} is too old for this ticket, so name an upgraded member")
-            }
-            // An old witness can't forward the request, but another address may be a data member.
-            _ if cause == Some(RefusalCause::AtWitness) => {
-                let why = format!("{AT_WITNESS}; upgrade it, or join through a data member");
-                witnesses.insert(address);
-                if addresses.iter().all(|address| witnesses.contains(address)) {
-                    return Err(JoinError::Refused { why });
-                }
-                why
+            Ok(Some(JoinResponse::Refused(why))) if why == OTHER_VERSION => {
+                format!("{address} {}", describe_too_old())
             }
             Ok(Some(JoinResponse::Refused(why))) => return Err(JoinError::Refused { why }),
             Ok(Some(JoinResponse::Later(why))) => why,
@@ -457,7 +410,11 @@ async fn request_admission(
         }
         last_error = error;
 
-        if !pause_before_retry(&mut backoff, deadline).await {
+        // Only a whole round is followed by a pause, so a member that is down delays no other.
+        let ends_round = (attempt + 1).is_multiple_of(addresses.len());
+        if Instant::now() >= deadline
+            || ends_round && !pause_before_retry(&mut backoff, deadline).await
+        {
             break;
         }
     }
@@ -477,31 +434,29 @@ async fn pause_before_retry(backoff: &mut Backoff, deadline: Instant) -> bool {
     true
 }
 
-/// Decodes the response to a join request. An admission must be authenticated, unless the ticket
-/// permits older members.
-fn decode_response(bytes: &[u8], key: &ResponseKey, ticket: &JoinTicket) -> Option<JoinResponse> {
+/// Decodes the response to a join request. An admission counts only if it is authenticated.
+fn decode_response(bytes: &[u8], key: &ResponseKey) -> Option<JoinResponse> {
     if let Some(response) = key.verify(bytes) {
         return decode(&response);
     }
 
     Some(match decode(bytes)? {
-        JoinResponse::Admitted(_) if ticket.ticket.requires_encryption() => {
+        JoinResponse::Admitted(_) => {
             JoinResponse::Later("the responding member does not know the ticket".into())
         }
         response => response,
     })
 }
 
-/// Returns the requests to send to one address, newest format first. Each is sent only if the
-/// previous one was refused as undecodable. `consumer` identifies the joining node, and `version`
-/// is the newest version of the state that the node supports.
-fn encode_requests(
+/// Returns the request to join. `consumer` identifies the joining node, and `version` is the newest
+/// version of the state that the node supports.
+fn encode_request(
     config: &Config,
     env: &Environment,
     ticket: &Ticket,
     consumer: [u8; 32],
     version: Option<u32>,
-) -> Vec<Zeroizing<Vec<u8>>> {
+) -> Vec<u8> {
     let own_entry = config.topology.member(config.node).cloned();
     // An empty island name selects the island (network) of the responding member.
     let own_entry = own_entry.unwrap_or_else(|| Member::new(config.node, "", None));
@@ -511,14 +466,10 @@ fn encode_requests(
     let info = MemberInfo { storage, ..MemberInfo::from(&own_entry) };
     let info = info.encode().to_vec();
 
-    // The cluster refuses a build that can't decode the store commands in use.
     let extension = Extension::NEWEST as u8;
-
-    let fallbacks = fallbacks(ticket, &info, version);
     let fields = JoinFields { info: &info, extension, version };
     let ticket = ticket.encrypt(&ticket_context(consumer, fields));
-    let newest = JoinRequest::JoinEncrypted { ticket, info, extension, version };
-    [newest].iter().chain(&fallbacks).map(|request| Zeroizing::new(encode(request))).collect()
+    encode(&JoinRequest::JoinEncrypted { ticket, info, extension, version })
 }
 
 /// The fields of a join request that describe the new member.

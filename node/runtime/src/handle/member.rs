@@ -33,7 +33,6 @@ use std::marker::PhantomData;
 use std::ops::Deref;
 use std::sync::Arc;
 use std::sync::Mutex;
-use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 use tokio::sync::{Notify, mpsc, oneshot, watch};
 use tokio::time::Instant;
@@ -75,8 +74,6 @@ pub struct Shared {
     pub(super) backups: Arc<BackupState>,
     /// Limits the number of open [`Watch`](crate::Watch) streams.
     pub(super) watch_budget: Arc<MemoryBudget>,
-    /// The time on `clock` until which proposals assume that no member is older than 0.1.4.
-    pub(super) no_old_member_until_ms: Arc<AtomicU64>,
     pub(crate) metrics: Arc<MetricsRecorder>,
     /// The dialing rules of this member's topology, which are not replicated.
     pub links: Vec<Link>,

@@ -136,7 +136,7 @@ pub trait Transport: Sync {
 
 /// Returns the name by which a client and a member compare their state machines.
 pub fn state_name<S: StateMachine>() -> &'static str {
-    crate::compat::state_name::<S>()
+    crate::legacy::state_name::<S>()
 }
 
 /// Creates an [`Error::Rejected`], which other crates can't construct.

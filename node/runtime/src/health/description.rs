@@ -17,7 +17,7 @@ pub const SPLIT_HINT: &str = "choose the cluster to keep; back up the others and
 #[non_exhaustive]
 pub struct ClusterDescription {
     /// The internal epoch in hexadecimal digits, which differs for each formation, restore and
-    /// recovery. `None` if the cluster is known only from handshakes, as with versions up to 0.1.3.
+    /// recovery. `None` if the cluster is known only from handshakes.
     pub id: Option<String>,
     /// The ids of the members. Without `id`, only of those that have been in contact.
     pub members: BTreeSet<u64>,

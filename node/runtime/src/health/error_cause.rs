@@ -2,9 +2,6 @@
 
 use serde::{Deserialize, Serialize};
 
-/// Describes [`ErrorCause::Outdated`] to operators.
-pub const OUTDATED_REASON: &str = "its binary is too old for the cluster's state";
-
 /// Why one member refuses another. An ordinary connection error has no such cause.
 ///
 /// Members exchange the position of a variant, so a new one goes directly before `Unknown`.
@@ -14,7 +11,7 @@ pub const OUTDATED_REASON: &str = "its binary is too old for the cluster's state
 pub enum ErrorCause {
     /// The member has lost data that it acknowledged.
     RolledBack,
-    /// The member's binary lacks a capability that the cluster uses.
+    /// The member runs a release of Holm that is too old.
     Outdated,
     /// The member runs another state machine.
     OtherStateMachine,
@@ -39,16 +36,11 @@ pub struct MemberCause {
     pub cause: ErrorCause,
 }
 
-/// Explains the refusal of an outdated member, and names the version that it needs.
-pub(crate) fn describe_outdated() -> String {
-    let version = env!("CARGO_PKG_VERSION");
-    format!("{OUTDATED_REASON}; upgrade it to holm {version} and restart it with the same data")
-}
-
-/// Explains why a staged restore waits for a member with an older build.
-pub(crate) fn describe_too_old_to_restore() -> String {
+/// Explains [`ErrorCause::Outdated`], in words that follow the member's name.
+pub(crate) fn describe_too_old() -> String {
     let version = env!("CARGO_PKG_VERSION");
     format!(
-        "{OUTDATED_REASON}; a staged restore needs 0.1.4 or later, so upgrade it to holm {version}"
+        "runs a release before 0.1.5, which can't share a cluster with {version}; upgrade all \
+         members to 0.1.6 first, or stop all members and start them with {version}"
     )
 }

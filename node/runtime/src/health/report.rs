@@ -104,13 +104,8 @@ impl MemberReport {
     /// Returns the reason why the reporting member refuses the member `node`, if it does.
     #[must_use]
     pub fn cause(&self, node: u64) -> Option<ErrorCause> {
-        let find = |causes: &[MemberCause]| {
-            causes.iter().find(|member| member.node == node).map(|member| member.cause)
-        };
-        match &self.error_causes {
-            Some(causes) => find(causes),
-            None => find(&MemberCause::infer_all(&self.status)),
-        }
+        let mut causes = self.error_causes.iter().flatten();
+        causes.find(|member| member.node == node).map(|member| member.cause)
     }
 
     pub(crate) fn set_state_problem(&mut self, problem: Option<StateProblem>) {
@@ -261,7 +256,8 @@ pub(crate) type Baseline = BTreeMap<u64, Counters>;
 pub(crate) struct Counters {
     pub(crate) commit_index: u64,
     pub(crate) applied_index: u64,
-    /// The refused connections of a second process on a copy of a peer's storage.
+    /// The refused connections of a second process on a copy of a peer's storage. The command of
+    /// 0.1.6 requires the field.
     pub(crate) clone_refusals: u64,
 }
 

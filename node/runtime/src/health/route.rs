@@ -1,5 +1,7 @@
 //! How one member reaches another, [`Route`].
 
+use crate::cluster::members::Member;
+use crate::health::status::MemberStatus;
 use holm_transport::Reachability;
 
 /// The route from a member to a peer.
@@ -22,7 +24,29 @@ pub enum Route {
     Unknown,
 }
 
+/// The texts in the field `reached`, which members and clients exchange.
+const ROUTES: [(Route, &str); 5] = [
+    (Route::Local, "self"),
+    (Route::Outbound, "direct"),
+    (Route::Inbound, "inbound"),
+    (Route::None, "not connected"),
+    (Route::OtherIncarnation, "in another incarnation"),
+];
+
 impl Route {
+    fn decode(text: &str) -> Self {
+        let named = ROUTES.iter().find(|(_, name)| *name == text).map(|(route, _)| *route);
+        let relayed = || text.strip_prefix("via ")?.parse().ok().map(Self::Via);
+        named.or_else(relayed).unwrap_or(Self::Unknown)
+    }
+
+    pub(crate) fn encode(self) -> String {
+        if let Self::Via(next) = self {
+            return format!("via {next}");
+        }
+        ROUTES.iter().find(|(route, _)| *route == self).map_or("unknown", |(_, name)| name).into()
+    }
+
     /// Whether a process with the peer's id is reachable.
     pub fn is_connected(self) -> bool {
         self != Self::None
@@ -42,5 +66,18 @@ impl From<Reachability> for Route {
             Reachability::Via(next) => Self::Via(next.0),
             Reachability::Not => Self::None,
         }
+    }
+}
+
+impl MemberStatus {
+    #[doc(hidden)]
+    pub fn route(&self) -> Route {
+        Route::decode(&self.reached)
+    }
+}
+
+impl Member {
+    pub(crate) fn route(&self) -> Route {
+        Route::decode(&self.reached)
     }
 }

@@ -57,7 +57,7 @@ pub struct Timeouts {
 }
 
 /// The measurements of the link to a peer, and the settings that the peer has announced. Only
-/// voters and the leader receive announcements, and older versions send none.
+/// voters and the leader receive announcements.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct PeerTimeouts {

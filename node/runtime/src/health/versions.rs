@@ -20,7 +20,7 @@ pub struct MemberVersion {
     /// The member's id.
     pub node: u64,
     /// The [name of the build](crate::NodeBuilder::build_name) and the version of Holm. `None` if
-    /// the member did not respond, or runs Holm 0.1.2 or older.
+    /// the member did not respond.
     pub build: Option<String>,
     /// The [`STATE_VERSION`](crate::StateMachine::STATE_VERSION) that the member last confirmed.
     /// `None` if that is unknown, and for a witness.

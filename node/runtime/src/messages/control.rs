@@ -22,7 +22,7 @@
 //! 17  report               │ 0 │ u64::MAX │ 1 u8 │ epoch │ Report (`holm_raft_core`)
 //! 18  call for the status  │ boot │ number
 //! 18  maintenance call     │ boot │ number │ request (postcard)
-//! 18  capabilities call    │ boot │ number │ 2 u8; the response is in `compat/releases.rs`
+//! 18  capabilities call    │ boot │ number │ 2 u8; the response is in `maintenance.rs`
 //! 19  call ended           │ boot │ number
 //! 32  chain request        │ the recipients' ids (postcard)
 //! 33  chain                │ Chain (postcard)
@@ -44,8 +44,8 @@ mod overview;
 pub(crate) use overview::Overview;
 
 use crate::cluster::members::{LeaderRequest, LeaderResponse, StorageKind};
-use crate::compat::releases::QUERY;
 use crate::messages::endorsement::{Chain, Introduction};
+use crate::messages::maintenance::QUERY;
 use crate::messages::message_batch::MessageBatch;
 use crate::messages::origin::{Fingerprint, Origin};
 use bytes::{Buf, BufMut, Bytes, BytesMut};
@@ -100,7 +100,6 @@ mod status {
 mod health {
     pub(super) const CANNOT_FOLLOW: u8 = 0;
     pub(super) const CAN_LEAD: u8 = 1;
-    /// Version 0.1.2 reads this value as `CANNOT_FOLLOW`.
     pub(super) const CAN_ONLY_FOLLOW: u8 = 2;
 }
 
@@ -136,9 +135,9 @@ pub(crate) enum ControlMessage {
     /// The leader reports each member's progress.
     Overview(Overview),
     /// The sender's timeouts and priority. It is encoded as the response to a call that no member
-    /// makes, so that older versions ignore it without a warning.
+    /// makes.
     Announcement(Announcement, Callers),
-    /// The sender's epoch, and its Raft core's report. Older versions ignore it likewise.
+    /// The sender's epoch, and its Raft core's report. It is encoded likewise.
     Report(Epoch, Bytes),
     /// The sender's log is corrupt, and the sender requests the entries in this range.
     RepairRequest(RangeInclusive<Index>),
@@ -160,8 +159,7 @@ pub(crate) enum ControlMessage {
     /// A remote procedure call.
     Call(CallNumber, Call),
     Response(CallNumber, RpcResponse),
-    /// The caller no longer waits for the response to this call. An older version ignores this
-    /// message.
+    /// The caller no longer waits for the response to this call.
     CallCancelled(CallNumber),
 }
 
@@ -194,7 +192,7 @@ pub(crate) struct RepairOffer {
     /// Whether the sender is the leader and all offered entries are committed.
     pub(crate) committed: bool,
     /// The entry that precedes the offered ones in the sender's log. In an empty offer, this is the
-    /// last entry of the sender's log, or zero if the sender runs an older version.
+    /// last entry of the sender's log.
     pub(crate) before: EntryId,
     pub(crate) entries: Vec<Entry>,
 }
@@ -220,8 +218,7 @@ pub(crate) enum Call {
     Capabilities,
     /// A non-empty request for the called member's maintenance task.
     Maintenance(Bytes),
-    /// A request for the id of the last entry in the called member's log. Older versions do not
-    /// respond.
+    /// A request for the id of the last entry in the called member's log.
     LastEntry,
     Fetch(FetchRequest),
     /// A non-member's request, which the witness forwards to a data member.
@@ -459,8 +456,7 @@ impl ControlMessage {
 
     /// Decodes a message of the kind `RESPONSE`. `buffer` starts after the kind byte.
     fn decode_response(mut buffer: Bytes) -> Option<Self> {
-        // These two are encoded as responses to a call that no member makes, so that older versions
-        // ignore them.
+        // These two are encoded as responses to a call that no member makes.
         if buffer.starts_with(&ANNOUNCEMENT_PREFIX) {
             let fields = buffer.slice(ANNOUNCEMENT_PREFIX.len()..);
             return decode_announcement(fields);
@@ -568,7 +564,7 @@ impl CallNumber {
 }
 
 /// Encodes a member's timeouts, priority and health. The message poses as the response to a call
-/// that no member makes, so that older versions ignore it.
+/// that no member makes.
 fn encode_announcement(announcement: &Announcement, callers: Callers, buffer: &mut BytesMut) {
     buffer.put_u8(kind::RESPONSE);
     buffer.put_slice(&ANNOUNCEMENT_PREFIX);
@@ -614,7 +610,7 @@ fn decode_announcement(mut buffer: Bytes) -> Option<ControlMessage> {
     announcement.can_lead = health == health::CAN_LEAD;
     announcement.can_follow = health != health::CANNOT_FOLLOW;
 
-    // Older versions announce neither sync times nor callers.
+    // The sync times and the callers are optional.
     let mut callers = Callers::Possible;
     if let Ok(own) = buffer.try_get_u64_le()
         && let Ok(quorum) = buffer.try_get_u64_le()
@@ -628,8 +624,7 @@ fn decode_announcement(mut buffer: Bytes) -> Option<ControlMessage> {
     Some(ControlMessage::Announcement(announcement, callers))
 }
 
-/// Encodes the Raft core's report as the response to a call that no member makes, so that older
-/// versions ignore it.
+/// Encodes the Raft core's report as the response to a call that no member makes.
 fn encode_report(epoch: Epoch, report: &[u8]) -> Bytes {
     [&[kind::RESPONSE][..], &REPORT_PREFIX, &epoch.0.to_le_bytes(), report].concat().into()
 }

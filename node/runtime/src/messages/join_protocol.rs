@@ -21,34 +21,37 @@ const VERSION: u8 = 1;
 const NONCE: [u8; 24] = [0; 24];
 const TAG_BYTES: usize = 16;
 
+// A refusal has only a text, by which its recipient recognizes these two causes.
+
+/// The refusal of an undecodable request.
+pub(crate) const OTHER_VERSION: &str = "it runs another version of holm";
+/// The response of a member with empty storage to a credential that it can't verify.
+pub(crate) const NOT_IN_TOPOLOGY_FILE: &str = "its storage is empty, and its topology file lacks \
+    this member; add the current members to that file, and restart it";
+
 /// A request from a node that has no member link.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum JoinRequest {
-    Join {
-        ticket: String,
-        /// The sender's encoded `MemberInfo`. The key comes from the handshake. An empty island
-        /// name stands for the island of the responding member.
-        info: Vec<u8>,
-    },
+    /// A join with a plaintext ticket, which is refused. The variant keeps the others' positions.
+    Join { ticket: String, info: Vec<u8> },
     /// Requests the incarnation that holds the sender's node id in the committed configuration.
     Occupant,
-    /// Like `Join`, but also names the newest `Extension` (group of key-value store commands) that
-    /// the sender supports. Older versions refuse this request as undecodable. `version` is
-    /// the newest version of the application's state, if the sender knows it.
+    /// Refused like `Join`.
     JoinWithExtension { ticket: String, info: Vec<u8>, extension: u8, version: Option<u32> },
     /// The credential of a member that may not be in the receiver's log yet.
     Credential(Credential),
-    /// Like `JoinWithExtension`, with a ticket that only a data member can decrypt, and only for
-    /// this sender and these fields. Older versions refuse it as undecodable.
+    /// A join with a ticket that only a data member can decrypt, and only for this sender and these
+    /// fields. `info` is the sender's encoded `MemberInfo`, whose key comes from the handshake, and
+    /// in which an empty island name stands for the island of the responding member. `version` is
+    /// the newest version of the application's state, if the sender knows it.
     JoinEncrypted { ticket: [u8; 16], info: Vec<u8>, extension: u8, version: Option<u32> },
     /// Like `Occupant`, for the witness to forward to one of the `responders`. The nonce prevents
     /// the replay of a response.
     RelayedOccupant { responders: Vec<u64>, nonce: [u64; 2] },
     /// Requests the access rules of the HTTP API for a data member that has just joined with this
-    /// encrypted ticket. Versions up to 0.1.3 refuse it as undecodable.
+    /// encrypted ticket.
     AccessRules { ticket: [u8; 16], nonce: [u64; 2] },
-    /// Describes the sender's cluster, and asks for the receiver's. Versions up to 0.1.3 refuse it
-    /// as undecodable.
+    /// Describes the sender's cluster, and asks for the receiver's.
     Describe(ClusterDescription),
 }
 

@@ -95,8 +95,7 @@ impl SessionShared {
             layout.run(|| postcard::to_stdvec(state).map(Zeroizing::new))
         };
 
-        let is_allowed = self.system.allows_versioned_tokens.load(Ordering::Relaxed);
-        (is_allowed && encode(version) != encode(0)).then_some(version)
+        (encode(version) != encode(0)).then_some(version)
     }
 
     /// Hashes a subject's name, such as a user id.

@@ -21,8 +21,7 @@
 //! The `body` byte is 0 for a state machine command, 1 for a system command (`system.rs`), and 2
 //! for a fenced state machine command, which is applied only while a claim (a lease on a key) is
 //! valid. The fence precedes the command: the length of the claim's key (u16), the key, and the
-//! claim's fencing token (u64). 3 is a batch of state machine commands (`command_list.rs`), at
-//! which older versions stop.
+//! claim's fencing token (u64). 3 is a batch of state machine commands (`command_list.rs`).
 //!
 //! Envelopes of format version 1 can still be read. That format had only state machine commands, so
 //! it has no `body` byte and no `dedup` mode 4 (idempotent).

@@ -11,6 +11,7 @@ pub(crate) mod epochs;
 pub(crate) mod expired_tokens;
 pub(crate) mod keys;
 pub(crate) mod previous_run;
+pub(crate) mod records;
 mod shared;
 pub(crate) mod tickets;
 pub(crate) mod wrapping;
@@ -115,7 +116,7 @@ pub struct State {
     pub(crate) claims: ClaimTable,
     /// The version of the application's state.
     pub(crate) version: u32,
-    /// Whether the log has had a batch of commands, which rules out older binaries.
+    /// Whether the log has had a batch of commands.
     pub(crate) has_batches: bool,
     /// The same for an eviction of replies.
     pub(crate) has_evictions: bool,

@@ -1,7 +1,7 @@
 //! The record file with the voters' last known capabilities: `VERSION`, and the list in postcard.
 
 use super::record_file;
-use crate::compat::releases::AgedConfirmation;
+use crate::cluster::capabilities::AgedConfirmation;
 use holm_raft_core::MemberId;
 use holm_wal::Disk;
 use std::io;

@@ -9,7 +9,7 @@ use super::initial_state::{self, InitialState};
 use super::promise::PromiseRecord;
 use super::staged_files::{self, Progress};
 use super::{capabilities, identity, initial_version, joined, known_cluster, record_file, witness};
-use crate::compat::releases::AgedConfirmation;
+use crate::cluster::capabilities::AgedConfirmation;
 use crate::messages::identity::Identity;
 use crate::messages::origin::{Fingerprint, Origin};
 use crate::state::system::Isolation;

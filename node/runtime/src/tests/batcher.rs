@@ -1,4 +1,4 @@
-//! Tests of [`Batcher`]. The node simulator covers failovers and older members.
+//! Tests of [`Batcher`]. The node simulator covers failovers.
 
 use crate::store::{Command, Store};
 use crate::testing::{Cluster, Counter, wait_for_status};
@@ -12,11 +12,10 @@ use tokio::task::JoinHandle;
 
 type Proposal<R> = JoinHandle<Result<Applied<R>, Error>>;
 
-/// Returns a batcher that has a session, in a cluster that uses batches.
+/// Returns a batcher that has a session.
 async fn ready<S: StateMachine>(node: &Node<S>, first: S::Command) -> Batcher<S> {
     let batcher = node.batcher();
     batcher.propose(first).await.unwrap();
-    node.propose_batch([]).await.unwrap();
     batcher
 }
 
@@ -46,11 +45,8 @@ fn put(key: usize, bytes: usize) -> Command {
 }
 
 #[tokio::test(start_paused = true)]
-async fn concurrent_callers_share_an_entry_once_batches_are_in_use() {
+async fn concurrent_callers_share_an_entry() {
     let cluster = Cluster::<Counter>::start(3).await;
-    let batcher = cluster[2].batcher();
-    assert_eq!(count_entries(&propose_all(&batcher, [0; 10]).await), 10);
-    batcher.propose(0).await.unwrap();
 
     // A new batcher has no session yet.
     let results = propose_all(&cluster[2].batcher(), [1; 100]).await;
@@ -104,7 +100,7 @@ async fn caller_that_leaves_before_submission_has_no_effect() {
     let cluster = cluster.started().await;
     let leader = cluster.leader().await;
     let batcher = ready(&cluster[leader], 0).await;
-    let last = cluster[leader].status_now().last;
+    let last = batcher.propose(0).await.unwrap().index.0;
 
     // The cut keeps a lone command and a shared entry in flight.
     cluster.isolate(leader);

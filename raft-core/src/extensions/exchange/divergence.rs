@@ -92,8 +92,7 @@ impl Core {
             self.exchange.history = History::default();
         }
 
-        // The log can't confirm a later leadership. A leader sends the true record again, but one
-        // of an older version would leave a stale record in place.
+        // The log can't confirm a later leadership. A leader sends the true record again.
         let last_term = self.log.last().term;
         self.exchange.history.0.retain(|term, _| *term <= last_term);
 
@@ -194,9 +193,8 @@ impl Core {
             return true;
         }
 
-        // A leader of an older version sends no history, and has to be trusted.
         let Some(connection) = self.exchange.connections.get(&leader) else { return false };
-        connection.is_outdated || connection.verified_term == self.term
+        connection.verified_term == self.term
     }
 
     /// Whether this member and the sender of `report` have committed different entries.

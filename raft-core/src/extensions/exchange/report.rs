@@ -9,8 +9,7 @@
 //!           │ optionally the same for the inferred leaderships, each with the id 0
 //! ```
 //!
-//! Further bytes are ignored, so that a later version can add fields. Version 0.1.3 thereby
-//! ignores the inferred leaderships.
+//! Further bytes are ignored, so that a later version can add fields.
 
 use super::history::{History, Leadership};
 use super::rollback::{LogProgress, Position, Rollback};
@@ -23,8 +22,7 @@ const VERSION: u64 = 1;
 const USUAL_BYTES: usize = 1_024;
 
 /// What a member tells a peer about its own log and about the votes and acknowledgements that it
-/// remembers. See [`Output::control`](crate::Output::control), whose content it is. Only a driver
-/// with peers of an older version needs this type.
+/// remembers. See [`Output::control`](crate::Output::control), whose content it is.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub struct Report {
@@ -55,8 +53,6 @@ pub(super) enum Kind {
     Notification = 0,
     Request = 1,
     Response = 2,
-    /// The driver's substitute for the response of a peer that exchanges no reports. Never sent.
-    Substitute = 3,
 }
 
 impl Report {
@@ -64,24 +60,6 @@ impl Report {
     #[must_use]
     pub fn request(&self) -> Option<(Boot, u64)> {
         (self.kind == Kind::Request).then_some((self.request.boot, self.request.round))
-    }
-
-    /// Creates the response to `request` for a peer of an older version, which exchanges no
-    /// reports. The driver must have queried the peer's term and last index after the request.
-    #[must_use]
-    pub fn substitute(request: (Boot, u64), sender: Incarnation, term: Term, last: Index) -> Self {
-        let (boot, round) = request;
-        let request = RequestId { boot, round };
-
-        // The peer's vote and the term of its last entry are unknown. Assume the highest possible
-        // values, which cause no false alarm.
-        let position = Position {
-            progress: LogProgress { term, last },
-            voted: term,
-            candidate: None,
-            entry: EntryId::new(term, last),
-        };
-        Self { kind: Kind::Substitute, sender, request, position, ..Self::default() }
     }
 
     /// Encodes the report, in at most 50 KiB.

@@ -1,5 +1,7 @@
 //! Tests of rollbacks and divergences, on members whose disks can be copied and reverted.
 
+use super::report::Kind;
+use super::rollback::Position;
 use super::{history, rollback};
 use crate::testing::node::{Disk, Node};
 use crate::testing::peers::{encode, poll};
@@ -258,18 +260,23 @@ fn forgotten_vote_is_rollback() {
 }
 
 #[test]
-fn older_peer_is_ignored_from_second_substitute_until_later_term() {
+fn peer_that_catches_up_is_ignored_until_later_term() {
     let mut cluster = reverted();
     let raft = cluster.raft(1);
     raft.step(Input::Connected(id(3)));
-    for (term, last, is_ignored) in [(2, 2, false), (2, 2, true), (2, 3, true), (3, 3, false)] {
+    for (term, last, is_ignored) in [(2, 2, true), (2, 3, true), (3, 3, false)] {
         (0..15).for_each(|now| raft.step(Input::Tick { now }));
         let (_, data) = poll(raft).control.pop().unwrap();
-        let request = Report::decode(&data).unwrap().request().unwrap();
+        let request = Report::decode(&data).unwrap().request;
         // Neither another incarnation's response nor a duplicate counts.
         for (sender, last) in [(4, 9), (3, last), (3, last)] {
-            let report = Report::substitute(request, Incarnation(sender), Term(term), Index(last));
-            raft.step(Input::Substitute { from: id(3), report: report.into() });
+            let (term, last, sender) = (Term(term), Index(last), Incarnation(sender));
+            let (progress, entry) =
+                (rollback::LogProgress { term, last }, EntryId::new(term, last));
+            let position = Position { progress, voted: term, candidate: None, entry };
+            let report =
+                Report { kind: Kind::Response, sender, request, position, ..<_>::default() };
+            raft.step(Input::Control { from: id(3), data: report.encode() });
         }
         assert_eq!(raft.rollbacks().count() == 1, is_ignored, "{last}@{term}");
     }

@@ -40,7 +40,7 @@ excuses! {
     CourierResponseLost: "docs/guide/couriers.md",
         "If a request was applied before the reset, its response may be lost";
     CourierTooOld: "docs/reference/compatibility.md",
-        "only once no member runs 0.1.1, which can't decode them";
+        "A cluster that runs 0.1.1 has no checkpoints";
     DatabaseNotSaved: "node/runtime/src/handle/admin/backup.rs",
         "[`Error::Write`] if a database cannot be saved to temporary files";
     DiskFull: "node/runtime/src/cluster/error.rs",
@@ -66,8 +66,7 @@ excuses! {
     TombstonesEvicted: "docs/guide/data.md",
         "once the store has discarded their tombstones";
     UncommittedRecovered: "docs/guide/backups.md", "keeps every entry in its log, committed or not";
-    Unconfirmed: "node/runtime/src/cluster/error.rs",
-        "A member has not confirmed that it supports the command";
+    Unconfirmed: "docs/reference/compatibility.md", "every member must confirm that it";
 
     // Limits on faults, and on progress during faults.
     OnlyWitnessUpToDate: "docs/guide/guarantees.md",
@@ -115,9 +114,8 @@ excuses! {
         "The returning member can reach data members only through a witness that is new or has \
          a new key";
     OutdatedReturn: "docs/reference/compatibility.md",
-        "A voter that returns just as the feature's first entry is being applied may instead stop";
+        "A voter that returns just as the version is being raised may instead stop";
     UnseenFounder: "node/state/src/machine.rs", "That founder stops if its build is too old.";
-    EditTooEarly: "docs/reference/compatibility.md", "| 0.1.5 | all members, before the edit |";
     AwaitsBackup: "docs/guide/guarantees.md", "votes only once the first leader has sent it the backup";
     LateCall: "node/runtime/src/driver/lifecycle/listening.rs", "reports a cluster that calls too late";
     UnnamedBackup: "node/state/src/machine.rs",

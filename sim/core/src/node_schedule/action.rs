@@ -81,8 +81,8 @@ actions! {
     /// cause is a topology file that lists no other member, or a backup that is restored on this
     /// machine alone.
     Process "split" Split { member, cause: SplitCause, lasting } [Scripted, NeverPersists]
-    /// Kills a process, and restarts it as this release with a state version up to 3, or else as
-    /// the oldest build that the run and its data allow.
+    /// Kills a process, and restarts it as this release with a state version up to 3, or else with
+    /// the oldest version that its data allows.
     Process "upgrade" Upgrade {
         member, release: Release, state_version, lasting
     } [Scripted, NeverPersists]
@@ -248,39 +248,24 @@ actions! {
     Client "subscribe" Subscribe { client, count, timeout as "timeout" in Millis, at } [Scripted]
 }
 
-/// A release of Holm.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+/// The release of Holm that a member declares.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Release {
-    #[default]
-    V0_1_0,
-    V0_1_1,
-    V0_1_2,
-    V0_1_3,
-    V0_1_4,
-    V0_1_5,
     Current,
+    /// A release before 0.1.5, which the other members refuse.
+    TooOld,
 }
 
-impl Release {
-    pub const ALL: [Self; 7] = [
-        Self::V0_1_0,
-        Self::V0_1_1,
-        Self::V0_1_2,
-        Self::V0_1_3,
-        Self::V0_1_4,
-        Self::V0_1_5,
-        Self::Current,
-    ];
-}
-
+// In a saved schedule, a numbered release stands for one that its peers admit.
 words!(Release {
-    "v0.1.0" => Release::V0_1_0,
-    "v0.1.1" => Release::V0_1_1,
-    "v0.1.2" => Release::V0_1_2,
-    "v0.1.3" => Release::V0_1_3,
-    "v0.1.4" => Release::V0_1_4,
-    "v0.1.5" => Release::V0_1_5,
     "current" => Release::Current,
+    "too-old" => Release::TooOld,
+    "v0.1.0" => Release::Current,
+    "v0.1.1" => Release::Current,
+    "v0.1.2" => Release::Current,
+    "v0.1.3" => Release::Current,
+    "v0.1.4" => Release::Current,
+    "v0.1.5" => Release::Current,
 });
 
 /// The reason why a machine runs apart from its cluster.

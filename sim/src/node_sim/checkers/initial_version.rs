@@ -61,7 +61,7 @@ pub(crate) fn check_committed(member: u64, entry: &Entry) {
 
     let is_first = !Beginning::with(|run| std::mem::replace(&mut run.has_command, true));
     if is_first {
-        let version = needed_by_entry(entry).map_or(0, |build| build.state_version);
+        let version = needed_by_entry(entry);
         check("the first command leaves the state at", version.max(data_version()));
     }
 }

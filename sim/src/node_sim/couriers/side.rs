@@ -7,7 +7,6 @@ use super::rules::{COURIER_NAME, ClusterModel, HISTORY_KEY, HistoryCause, ensure
 use super::{messages, rules};
 use crate::checkers::{Check, Violation, describe};
 use crate::common::disk_image::copy_files;
-use crate::common::excuse::Excuse;
 use crate::common::random::Random;
 use crate::node_sim::context::disturbances::SAMPLE_INTERVAL;
 use crate::node_sim::context::findings::{count_event, trace_note};
@@ -203,7 +202,6 @@ impl Side {
             let member = node.id();
             match request(node, options.clone()).await {
                 Ok(response) => return response,
-                Err(Error::OldMember { .. }) => Excuse::Unconfirmed.count(),
                 Err(error) => {
                     check_error_in(&self.machines.net().disturbances(), 0, member, &error)
                 }

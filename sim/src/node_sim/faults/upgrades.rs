@@ -1,16 +1,15 @@
 //! The action `upgrade`, and the operator who upgrades a member that the cluster has left behind.
 //!
-//! Invariant: the leader reports a member whose build can't apply the log.
+//! Invariant: the leader reports a member whose release is too old.
 
 use super::{Nemesis, Planned};
 use crate::common::excuse::Excuse;
-use crate::node_sim::checkers::features;
 use crate::node_sim::context::builds::{self, Build, Release};
 use crate::node_sim::context::findings::{count_event, report};
 use crate::node_sim::context::{limits, wait_until};
 use crate::node_sim::world::any_node::with_node;
 use crate::node_sim::world::member::{Member, configured};
-use crate::node_sim::world::older_builds::{self, is_outdated, oldest_build};
+use crate::node_sim::world::older_builds::{self, is_outdated, oldest_version};
 use holm_runtime::health::error_cause::ErrorCause;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
@@ -26,15 +25,13 @@ impl Nemesis {
             return;
         }
 
-        // Earlier releases have no versions of the state.
-        let written_version = state_version;
-        let state_version = if release < Release::V0_1_2 { 0 } else { state_version };
         let state_version = u32::try_from(state_version).expect("the plan is valid");
-        let build = oldest_build(&self.plan).union(Build { release, state_version });
-        if build.release != release || u64::from(build.state_version) != written_version {
+        let build = Build { release, state_version: state_version.max(oldest_version()) };
+        if build.state_version != state_version {
             planned.deviate(format_args!("the run and its data allow only {build}"));
         }
-        if !build.includes(builds::of(member.node)) {
+        if release == Release::TooOld || build.state_version < builds::of(member.node).state_version
+        {
             count_event("downgrades");
         }
 
@@ -117,9 +114,8 @@ impl Nemesis {
 
         // If a fault has stopped the machine, the wait begins again after that fault.
         if is_outdated(id) && member.host.fault().is_none() {
-            count_event("outdated members refused");
             member.kill();
-            builds::declare(id, builds::of(id).union(features::proposed()));
+            older_builds::upgrade(id);
             member.host.restart();
         }
     }

@@ -81,7 +81,6 @@ pub(super) fn observe(probe: Probe<'_>) {
             relay_sessions::record_reachable(current_member(), peer.0, boot);
         }
         Probe::Periodic(_) | Probe::MissingPeerLogged(_) | Probe::MissingLeaderLogged => {}
-        Probe::ControlReceived { .. } => {}
         Probe::RouteChanged => count_event("ways changed"),
         Probe::RelaySessionEstablished { is_renewal: false } => count_event(RELAY_SESSIONS),
         Probe::RelaySessionEstablished { is_renewal: true } => count_renewed_session(),

@@ -7,10 +7,8 @@
 
 use super::clients::{NodeClient, tolerate};
 use crate::common::excuse::Excuse;
-use crate::node_sim::checkers::confirmations::check_refusal;
 use crate::node_sim::checkers::log_time::time_at;
 use crate::node_sim::checkers::outcomes::{REPLY_MATCHES, track_batch};
-use crate::node_sim::context::builds::{Build, Release};
 use crate::node_sim::context::findings::{count_event, ensure};
 use crate::node_sim::context::limits;
 use crate::node_sim::schedule::BatchApi;
@@ -51,9 +49,6 @@ impl NodeClient {
                 if options.key.is_some() {
                     self.retry_batch(call.at, commands, options, &applied).await;
                 }
-            }
-            Err(Error::OldMember { node }) => {
-                check_refusal(node, Build::with_release(Release::V0_1_2))
             }
             Err(Error::NotLeader { .. })
                 if matches!(api, BatchApi::Leadership | BatchApi::LeadershipIdempotent) => {}

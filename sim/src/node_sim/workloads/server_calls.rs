@@ -12,7 +12,6 @@ use crate::node_sim::context::limits;
 use crate::node_sim::world::register::Register;
 use holm_raft_core::limit::Limit;
 use holm_runtime::handle::NodeInternals;
-use holm_runtime::health::error_cause::{ErrorCause, MemberCause};
 use holm_runtime::{Error, Node};
 use std::time::Duration;
 
@@ -37,16 +36,6 @@ pub(super) async fn check_remote_calls(node: &Node<Register>, other: u64) {
         format!("member {id} asked member {other}, but got the status of member {}", status.node)
     });
     count_event("remote statuses");
-
-    // During an upgrade, the `holm status` of 0.1.3 must infer from the texts exactly the causes
-    // that it knows. To that release, a failed handshake is an ordinary connection error.
-    let mut causes = response.error_causes.clone();
-    if let Some(causes) = &mut causes {
-        causes.retain(|it| !matches!(it.cause, ErrorCause::OtherSecret | ErrorCause::Handshake));
-    }
-    ensure(causes == Some(MemberCause::infer_all(status)), REMOTE, || {
-        format!("the causes in the status of member {other} contradict its errors")
-    });
 
     // The checkers of restarts and transfers cover the snapshot's content.
     if node.handle().snapshot_on(other).await.is_ok() {

@@ -22,10 +22,8 @@ use super::claims::check_validity;
 use super::clients::{NodeClient, check_error, tolerate};
 use crate::common::excuse::Excuse;
 use crate::common::random::Random;
-use crate::node_sim::checkers::confirmations::check_refusal;
 use crate::node_sim::checkers::log_time;
 use crate::node_sim::checkers::outcomes::{NO_EFFECT, ProposalError, REPLY_MATCHES};
-use crate::node_sim::context::builds::{Build, Release};
 use crate::node_sim::context::conditions::store_bytes_max;
 use crate::node_sim::context::findings::{
     Findings, OperationCounts, count_event, ensure, has_violation, report, report_violation,
@@ -342,11 +340,6 @@ impl NodeClient {
             Error::ClaimOver if let Some(fence) = &method.fence => {
                 count_event("store writes fenced off");
                 check_validity(fence.token, None);
-            }
-            Error::OldMember { node } => {
-                // This release has every kind of write.
-                check_refusal(node, Build::with_release(Release::V0_1_3));
-                return self.should_continue();
             }
             _ => {
                 self.check_error(member, error);

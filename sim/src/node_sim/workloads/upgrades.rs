@@ -9,7 +9,6 @@ use super::clients::{NodeClient, check_error, tolerate};
 use crate::node_sim::checkers::confirmations::check_refusal;
 use crate::node_sim::checkers::outcomes::track;
 use crate::node_sim::checkers::{features, initial_version};
-use crate::node_sim::context::builds::{Build, Release, was_older_than};
 use crate::node_sim::context::conditions::{setting, upgrades_automatically};
 use crate::node_sim::context::disturbances::SAMPLE_INTERVAL;
 use crate::node_sim::context::findings::{count_event, ensure, report, report_violation};
@@ -72,12 +71,7 @@ impl NodeClient {
 }
 
 fn is_alarm(member: &MemberVerdict) -> bool {
-    match member.verdict {
-        StateComparison::Differs => true,
-        // Earlier releases can't hash their state.
-        StateComparison::NotComparable => !was_older_than(member.node, Release::V0_1_2),
-        _ => false,
-    }
+    matches!(member.verdict, StateComparison::Differs | StateComparison::NotComparable)
 }
 
 /// Proposes a command that needs a version of the state. If that version has not been reached,
@@ -107,9 +101,7 @@ async fn use_version(node: Node<Register>, client: u64, number: u64, version: u3
                 },
             );
         }
-        Err(Error::NotUpgraded { node, .. }) => {
-            check_refusal(node, Build::with_state_version(version))
-        }
+        Err(Error::NotUpgraded { node, .. }) => check_refusal(node, version),
         Err(error) => check_error(client, node.id(), &error),
     }
 }
@@ -121,10 +113,8 @@ pub(super) async fn check_at_end(members: &[Member]) {
 
     if upgrades_automatically() {
         let limit = Duration::from_micros(setting(|settings| settings.recovery_timeout));
-        let is_upgraded = || {
-            features::required().state_version.max(initial_version::data_version())
-                == Register::STATE_VERSION
-        };
+        let is_upgraded =
+            || features::required().max(initial_version::data_version()) == Register::STATE_VERSION;
         ensure(
             wait_until(limit, SAMPLE_INTERVAL, is_upgraded).await,
             "versions rise once and in order",

@@ -1,13 +1,12 @@
 //! Chooses the build of each process. With the setting `older_builds`, members begin with random
-//! builds, and a restart may upgrade them.
+//! state versions, and a restart may upgrade them.
 
 use super::member::{Member, MemberState};
 use crate::common::excuse::Excuse;
 use crate::node_sim::checkers::{features, initial_version};
 use crate::node_sim::context::builds::{self, Build, Release};
-use crate::node_sim::context::conditions::{is_witness, uses_databases, uses_store};
+use crate::node_sim::context::conditions::is_witness;
 use crate::node_sim::context::findings::count_event;
-use crate::node_sim::schedule::Plan;
 use holm_runtime::members::StorageKind;
 
 /// Chooses the build of the process that is about to start.
@@ -18,7 +17,11 @@ pub(super) fn choose(state: &MemberState) {
         _ if !plan.settings.older_builds || state.host.random().one_in(3) => Build::CURRENT,
         // The member's upgrade would cost it its log.
         _ if Excuse::LogInMemory.applies_if(state.storage == StorageKind::Memory) => Build::CURRENT,
-        latest => latest.unwrap_or_else(|| oldest_build(plan)).or_newer(&mut state.host.random()),
+        latest => {
+            let oldest = latest.map_or_else(oldest_version, |build| build.state_version);
+            let versions: Vec<u32> = (oldest..=Build::CURRENT.state_version).collect();
+            Build::with_state_version(state.host.random().pick(&versions))
+        }
     };
 
     if build != Build::CURRENT {
@@ -43,39 +46,32 @@ pub(crate) fn upgrade_all(members: &[Member]) {
     }
 }
 
-/// Returns whether a member's build can't apply the committed log.
+/// Returns whether a member's release is too old, or its build can't apply the committed log.
 pub(crate) fn is_outdated(member: u64) -> bool {
-    !is_witness(member) && !builds::of(member).includes(features::required())
+    let build = builds::of(member);
+    build.release == Release::TooOld
+        || !is_witness(member) && build.state_version < features::required()
+}
+
+/// Gives a member's next process the current release, with a version that can apply every log.
+pub(crate) fn upgrade(member: u64) {
+    count_event("outdated members refused");
+    let version = builds::of(member).state_version.max(features::proposed());
+    builds::declare(member, Build::with_state_version(version));
 }
 
 /// Upgrades a member that has rightly refused the state's version, with `reason`. Returns whether
 /// it did.
 pub(super) fn upgrade_if_refused(member: u64, reason: &str) -> bool {
-    let build = builds::of(member);
-    let needed = features::proposed();
-    let is_refused =
-        reason.contains("supports only version") && build.state_version < needed.state_version;
+    let is_refused = reason.contains("supports only version")
+        && builds::of(member).state_version < features::proposed();
     if is_refused {
-        count_event("outdated members refused");
-        builds::declare(member, build.union(needed));
+        upgrade(member);
     }
     is_refused
 }
 
-/// Returns the oldest build that has what the plan needs, and that can read every member's data.
-pub(crate) fn oldest_build(plan: &Plan) -> Build {
-    let release = if plan.has_action("restore") {
-        Release::V0_1_4
-    } else if plan.witness().is_some() || uses_databases() && !uses_store() {
-        // Earlier releases neither repair a database nor admit a member through the witness.
-        Release::V0_1_3
-    } else {
-        Release::V0_1_0
-    };
-
-    let oldest = features::proposed().union(Build::with_release(release));
-    match initial_version::data_version() {
-        0 => oldest,
-        version => oldest.union(Build::with_state_version(version)),
-    }
+/// Returns the lowest state version that can read every member's data.
+pub(crate) fn oldest_version() -> u32 {
+    features::proposed().max(initial_version::data_version())
 }

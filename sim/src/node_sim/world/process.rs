@@ -112,7 +112,7 @@ pub(crate) async fn serve(state: Arc<MemberState>) -> Exit {
 }
 
 /// Whether the members may know no initial state with which a new database could be compared: the
-/// cluster has begun with data, or some of its members have run as earlier releases.
+/// cluster has begun with data, or some of its members have run with another state version.
 fn may_lack_initial_state() -> bool {
     event_count("clusters with an old log") + event_count("starts of older builds") > 0
 }

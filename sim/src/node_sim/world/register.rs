@@ -10,7 +10,7 @@ use crate::common::excuse::Excuse;
 use crate::node_sim::checkers::events::History;
 use crate::node_sim::checkers::outcomes::CommandId;
 use crate::node_sim::checkers::{application, outcomes};
-use crate::node_sim::context::builds::{self, Build, Release};
+use crate::node_sim::context::builds::Build;
 use crate::node_sim::context::conditions::setting;
 use crate::node_sim::context::findings::report;
 use crate::node_sim::context::running::current_member;
@@ -138,9 +138,7 @@ impl Register {
     /// do so once the cluster has applied a command.
     pub(crate) fn edited(mut self, member: u64) -> Self {
         let has_history = Hashes::with(|Hashes(hashes)| hashes.len() > 1);
-        let is_due =
-            has_history && self.connection.is_none() && setting(|it| it.seed.is_multiple_of(2));
-        if is_due && !Excuse::EditTooEarly.applies_if(builds::is_any_older_than(Release::V0_1_5)) {
+        if has_history && self.connection.is_none() && setting(|it| it.seed.is_multiple_of(2)) {
             self.mix(1);
             StateFaults::with(|faults| faults.edited.insert(member));
         }

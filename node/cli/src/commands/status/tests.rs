@@ -215,6 +215,8 @@ fn active_witness_degrades_and_warns() {
 fn other_program_degrades_but_held_upgrade_warns() {
     let error = "it runs a, not b; run the same program on all data members".to_owned();
     let survey = Case::healthy().with(2, |two| two.members[2].last_error = Some(error));
+    let causes = parse(json!([{ "node": 3, "cause": "other_state_machine" }]));
+    let survey = survey.report(2, |two| two.error_causes = causes);
     survey.assert("degraded", &["member 3 is refused: it runs a, not b"]);
     let versions = json!({ "state_version": 4, "members": [{ "node": 3, "holds_back": "a; b" }] });
     let mut survey = Case::healthy();

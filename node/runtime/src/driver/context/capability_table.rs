@@ -4,10 +4,12 @@
 //! voters, so a member learns about a voter that it has never met. The voters' confirmations are
 //! saved in a file, and never enter the log, which would rule out a downgrade.
 
-use crate::cluster::capabilities::{Capabilities, Capability, MemberSupport, Presence, Survey};
+use crate::cluster::capabilities::{
+    AgedConfirmation, Capabilities, MemberSupport, Presence, Survey,
+};
 use crate::cluster::member_info::MemberInfo;
-use crate::compat::releases::{AgedConfirmation, encode_capabilities};
 use crate::messages::identity::{Identity, MachineName};
+use crate::messages::maintenance::encode_capabilities;
 use bytes::Bytes;
 use holm_raft_core::{Configuration, Incarnation, MemberId, MemberRole, NodeId, bug};
 use holm_transport::Neighbours;
@@ -25,8 +27,6 @@ pub(crate) struct CapabilityTable {
     pub(crate) machine: MachineName,
     confirmations: BTreeMap<MemberId, Confirmation>,
     connections: BTreeMap<NodeId, Connection>,
-    /// The connected members that this member refuses.
-    pub(crate) outdated: BTreeSet<NodeId>,
 }
 
 /// A member's own statement of its capabilities.
@@ -40,7 +40,7 @@ struct Confirmation {
 struct Connection {
     /// The peer's incarnation and capabilities, once it has responded.
     confirmed: Option<(MemberId, Capabilities)>,
-    /// `None` for a witness and for an older build.
+    /// `None` for a witness.
     identity: Option<Identity>,
     /// Whether to query the peer although it has responded.
     needs_refresh: bool,
@@ -51,7 +51,8 @@ struct Connection {
 impl Connection {
     /// Whether the peer has yet to state its capabilities, or its build lacks `version`.
     fn needs_contact(&self, version: u32) -> bool {
-        self.needs_refresh || self.confirmed.is_none_or(|(_, peer)| peer.version < version)
+        let lacks_version = |peer: Capabilities| peer.version < version && !peer.is_too_old();
+        self.needs_refresh || self.confirmed.is_none_or(|(_, peer)| lacks_version(peer))
     }
 }
 
@@ -86,10 +87,10 @@ impl CapabilityTable {
         all.map(|(id, known)| ((id.node.0, id.incarnation.0), known.capabilities, None)).collect()
     }
 
-    /// Returns whether the connected peer `node` has `capability`, if that is known.
-    pub(crate) fn supports(&self, node: NodeId, capability: Capability) -> Option<bool> {
-        bug!(PeersAssumedCurrent => return self.of_peer(node).map(|_| true));
-        self.of_peer(node).map(|capabilities| capabilities.includes(capability))
+    /// Whether `node` has confirmed, on its current connection, a release that is refused. A saved
+    /// confirmation does not count, because it may precede an upgrade.
+    pub(crate) fn is_too_old(&self, node: NodeId) -> bool {
+        self.of_peer(node).is_some_and(Capabilities::is_too_old)
     }
 
     pub(crate) fn identity(&self, node: NodeId) -> Option<&Identity> {
@@ -142,7 +143,6 @@ impl CapabilityTable {
 
     pub(crate) fn on_disconnect(&mut self, node: NodeId) {
         self.connections.remove(&node);
-        self.outdated.remove(&node);
         bug!(CapabilitiesForgotten => self.confirmations.retain(|id, _| id.node != node));
     }
 

@@ -14,7 +14,7 @@ pub(crate) enum UnknownDatabase {
     Replace,
 }
 
-/// When a member forms a new cluster, according to the released options.
+/// When a member forms a new cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum StartMode {
     /// Only from a staged backup.

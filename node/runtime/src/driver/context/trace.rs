@@ -24,12 +24,9 @@ fn log_message(way: &str, Message { from, to, term, body }: &Message) {
     tracing::trace!(target: "holm::message", way, from, to, kind, term, says = %body);
 }
 
-/// Reports control messages, and everything that a witness has decrypted, before any filter.
+/// Reports everything that a witness has decrypted, before any filter.
 pub(crate) fn inbox(cx: &Context, inbound: &Inbound) {
     match inbound {
-        Inbound::Note { from, note } if !cx.is_witness => {
-            probe::emit(|| Probe::ControlReceived { from: from.node, to: cx.me.node, bytes: note });
-        }
         _ if !cx.is_witness => {}
         Inbound::Note { note, .. } => probe::emit(|| Probe::WitnessControl(note)),
         Inbound::Message(message) => probe::emit(|| Probe::WitnessMessage(message)),

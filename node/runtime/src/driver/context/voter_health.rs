@@ -23,7 +23,7 @@ pub(crate) fn is_present(cx: &Context, peers: &[PeerStatus], id: MemberId) -> bo
         peers.iter().any(|peer| peer.member == Some(id) && peer.reached != Reachability::Not);
     let is_refused = cx.raft.rollbacks().any(|(member, _)| member == id)
         || cx.capabilities.other_state_machine(id.node).is_some()
-        || cx.capabilities.outdated.contains(&id.node);
+        || cx.capabilities.is_too_old(id.node);
 
     id == cx.me || (is_connected && !is_refused)
 }

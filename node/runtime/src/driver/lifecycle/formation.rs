@@ -15,7 +15,7 @@
 //! keeps wiped members from forming a second cluster, whether it is reachable or not.
 //! `listening` covers the survivors that the topology lacks.
 //!
-//! With a staged backup, a member announces `Staged` instead of `Ready`, which older builds ignore.
+//! With a staged backup, a member announces `Staged` instead of `Ready`.
 //! Once the fingerprints match, the lowest id with a backup chooses the `Origin`, and the others
 //! receive that in response. A witness or a member without a disk has no backup, and gets a
 //! snapshot from the first leader.

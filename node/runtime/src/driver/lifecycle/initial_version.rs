@@ -9,7 +9,7 @@
 //! Meanwhile each leader proposes the version, which therefore becomes the log's first command.
 //! The founders save each other's versions before they form the cluster, so any quorum can proceed.
 
-use crate::cluster::capabilities::{Capabilities, Capability};
+use crate::cluster::capabilities::Capabilities;
 use crate::config::Config;
 use crate::driver::context::Context;
 use crate::driver::machine::applier_handle::ApplierHandle;
@@ -18,7 +18,7 @@ use crate::state::system::{Command, SharedState};
 use crate::storage::initial_version::{self};
 use crate::storage::member_files::{MemberFiles, Update};
 use crate::storage::open::OpenedStorage;
-use holm_raft_core::{Input, MemberId, NodeId, RequestNumber, bug};
+use holm_raft_core::{Input, NodeId, RequestNumber, bug};
 use holm_wal::{Disk, Error};
 use std::sync::atomic::Ordering;
 
@@ -34,8 +34,6 @@ const RETRY_MS: u64 = 500;
 pub(crate) struct InitialVersion {
     /// The version in the file, which limits the one to wait for.
     recorded: u32,
-    /// Whether the member started with empty storage, to be added to an existing cluster.
-    pub(super) is_joining: bool,
     /// The uptime at which the member first caught up with a leader.
     caught_up_at_ms: Option<u64>,
     /// The earliest uptime for the next proposal.
@@ -110,7 +108,7 @@ impl InitialVersion {
             return;
         }
 
-        let command = if self.chooses_version(cx) {
+        let command = if cx.is_leader() {
             if let Some(voter) = builds.unknown_voter {
                 let slowness_ms = UNKNOWN_VOTER_WAIT_EXCHANGES * cx.exchange_ms();
                 if waited_ms < UNKNOWN_VOTER_WAIT_MS + slowness_ms {
@@ -123,7 +121,7 @@ impl InitialVersion {
                     "starting without member {voter}, whose build must support version {target}"
                 );
             }
-            builds.command(target)
+            Command::SetInitialVersion(target)
         } else if waited_ms >= pause_ms {
             // The cluster may be serving at a lower version, and be idle. Its leader appends this
             // entry only if it serves.
@@ -136,14 +134,6 @@ impl InitialVersion {
         cx.read_clock();
         self.last_proposal = Some(cx.propose_system(&command));
         self.retry_at_ms = now_ms + pause_ms;
-    }
-
-    /// Whether this member proposes the version. A founder stands in for an older leader.
-    fn chooses_version(&self, cx: &Context) -> bool {
-        let is_older = |leader: MemberId| {
-            cx.capabilities.supports(leader.node, Capability::InitialVersion) == Some(false)
-        };
-        cx.is_leader() || (!self.is_joining && cx.raft.leader().is_some_and(is_older))
     }
 
     /// Keeps the Raft core from waiting for a response that may be lost.
@@ -169,15 +159,6 @@ impl KnownBuilds {
             }
         }
         builds
-    }
-
-    /// Returns a command that sets `version`, and that all these builds can apply.
-    fn command(&self, version: u32) -> Command {
-        if self.common.includes(Capability::InitialVersion) {
-            Command::SetInitialVersion(version)
-        } else {
-            Command::RaiseVersion(version)
-        }
     }
 }
 

@@ -1,26 +1,18 @@
 //! The driver's part in detecting rollbacks and divergences, whose rules are in the Raft core: it
 //! carries the core's reports, stores the history and the alarms, and stops a rolled-back member.
-//!
-//! Older versions ignore reports. Each request is therefore followed by a status call to which only
-//! those versions respond, and the status substitutes for the report.
 
 use crate::cluster::member_info::epoch_of;
-use crate::cluster::members::IncarnationNumber;
 use crate::config::stop::Stop;
 use crate::config::time::millis;
 use crate::driver::context::Context;
-use crate::health::status::Role;
-use crate::messages::control::{Call, CallNumber, ControlMessage, Overview};
+use crate::messages::control::{ControlMessage, Overview};
 use crate::storage::alarm::Alarm;
 use crate::storage::member_files::{MemberFiles, Update};
 use bytes::Bytes;
-use holm_raft_core::{Incarnation, Index, Input, MemberId, NodeId, Report, Term, bug};
+use holm_raft_core::{Index, Input, MemberId, NodeId, bug};
 use holm_transport::Epoch;
-use serde::Deserialize;
 use std::collections::BTreeMap;
 
-/// The bit in a call number that marks a status call as the substitute for a report.
-const SUBSTITUTE: u64 = 1 << 63;
 /// The time for which a rolled-back member still responds, so that its peers can report the cause.
 const STOP_DELAY_MS: u64 = 1_000;
 
@@ -38,22 +30,6 @@ pub(crate) struct RollbackDetector {
     alarm: Option<Alarm>,
     /// The tick at which this member stops if it was rolled back.
     stop_at: u64,
-}
-
-/// The leading fields of an encoded `Status`, which are the same in all versions.
-#[derive(Deserialize)]
-struct StatusHead {
-    _cluster: String,
-    _node: u64,
-    incarnation: IncarnationNumber,
-    _formed: bool,
-    _epoch: Option<String>,
-    role: String,
-    term: u64,
-    _leader: Option<u64>,
-    _commit: u64,
-    _applied: u64,
-    last: u64,
 }
 
 impl RollbackDetector {
@@ -154,17 +130,9 @@ impl RollbackDetector {
 pub(crate) fn send_report(cx: &Context, to: NodeId, report: Bytes) {
     bug!(ReportsNotExchanged => return);
 
-    // Older versions ignore a request for a report, but respond to a status call.
-    let request = Report::decode(&report).and_then(|report| report.request());
-    let substitute = request.map(|(boot, round)| {
-        ControlMessage::Call(CallNumber { boot, number: round | SUBSTITUTE }, Call::Status)
-    });
-
+    // The core repeats a request that gets no response.
     let report = ControlMessage::Report(epoch_of(cx.raft.configuration()), report);
-    for message in [report].into_iter().chain(substitute) {
-        // The core repeats a request that gets no response.
-        let _ = cx.transport.send_urgent_control(to, message.encode());
-    }
+    let _ = cx.transport.send_urgent_control(to, report.encode());
 }
 
 /// Passes a peer's report on its log to the core, which checks it for a disk rollback. A report
@@ -178,28 +146,6 @@ pub(crate) fn on_report(cx: &mut Context, from: MemberId, epoch: Epoch, report: 
     }
 }
 
-/// Whether this is the number of a status call that substitutes for a report.
-pub(crate) const fn is_substitute(call: CallNumber) -> bool {
-    call.number & SUBSTITUTE != 0
-}
-
-/// Converts the encoded `status` of a peer into the report with which the core checks for a disk
-/// rollback. Older versions send no such reports. `call` identifies the core's request.
-pub(crate) fn on_substitute(cx: &mut Context, from: MemberId, call: CallNumber, status: &[u8]) {
-    let Ok((status, _)) = postcard::take_from_bytes::<StatusHead>(status) else { return };
-
-    // The status omits the entries that a repairing member has lost, which would look like a
-    // rollback. Its vote may be needed, so assume the longest possible log.
-    let last = if status.role == Role::Repairing.name() { u64::MAX } else { status.last };
-    let request = (call.boot, call.number & !SUBSTITUTE);
-    let sender = Incarnation(status.incarnation.0);
-    let report = Report::substitute(request, sender, Term(status.term), Index(last));
-
-    // Like a report, it may release the vote that makes this member the leader.
-    cx.read_clock();
-    cx.raft.step(Input::Substitute { from, report: report.into() });
-}
-
 /// Adds to this leader's `overview` what `recipient` needs to detect a rollback.
 pub(crate) fn overview_for(cx: &Context, recipient: MemberId, mut overview: Overview) -> Overview {
     let (index, configuration) = cx.newest_configuration();
@@ -210,14 +156,6 @@ pub(crate) fn overview_for(cx: &Context, recipient: MemberId, mut overview: Over
         for (member, _) in configuration.members() {
             overview.incarnations.insert(member.id.node, member.id.incarnation);
         }
-    }
-
-    // A member of an older version notices that its disk was rolled back only if its match index
-    // exceeds its log, so report the index that it once had.
-    if let Some((_, rollback)) = cx.raft.rollbacks().find(|(id, _)| *id == recipient)
-        && let Some(matched) = overview.matched.get_mut(&recipient.node)
-    {
-        *matched = rollback.committed().0.max(*matched);
     }
     overview
 }
@@ -268,7 +206,7 @@ mod tests {
     use crate::state::applier::AnyReplica;
     use crate::state::replica::Replica;
     use crate::testing::{Cluster, Counter};
-    use holm_raft_core::{Body, Message};
+    use holm_raft_core::{Body, Incarnation, Message, Term};
 
     const THREE: MemberId = MemberId { node: NodeId(3), incarnation: Incarnation(7) };
 

@@ -18,8 +18,7 @@
 //! - If the database is smaller, the member keeps a copy of it, and fetches a peer's database.
 //! - If the database is larger, the member refuses to run.
 //! - The comparison is inconclusive if the database has the same size or another `STATE_VERSION`,
-//!   or if there is no record. The member keeps a copy, and fetches a peer's database unless all
-//!   peers run older releases.
+//!   or if there is no record. The member keeps a copy, and fetches a peer's database.
 
 use super::applier_handle::{ApplierHandle, Hold};
 use super::initial_state::{StoredCopy, UncheckedState, log_difference, write_error};
@@ -363,7 +362,7 @@ impl IdentityCheck {
         let comparison = contents.compare(initial);
         let hold = match comparison {
             // If the comparison is inconclusive, fetch another member's database. Without a
-            // reference, the leader runs an older build, which cannot supply one.
+            // reference, no peer has one to supply.
             Comparison::Unknown if reference.is_some() => Some(Hold::Lost),
             _ => self.hold_for(comparison).map_err(Stop::Refused)?,
         };

@@ -138,7 +138,7 @@ impl UncheckedState {
         true
     }
 
-    /// A peer before 0.1.5 states no hash, and could not supply a copy either.
+    /// A peer that states no hash could not supply a copy either.
     fn differs_from(&self, peer: &Identity) -> bool {
         bug!(InitialStateNotCompared => return false);
         peer.initial.is_some_and(|initial| initial.hash != self.hash)

@@ -1,33 +1,29 @@
 //! Fills and saves the table of capabilities, and refuses outdated members.
 //!
-//! A member that was absent at the first use of a feature may return with an older build. Once the
-//! applied state uses a feature, a peer therefore gets no entries and no snapshot until it has
-//! confirmed the feature. An outdated peer gets no Raft messages at all, so it reports that it has
-//! no leader. If the feature's first entry reaches such a peer earlier, the peer stops there.
+//! A peer gets no entries, snapshots or proposals until it has confirmed its capabilities on its
+//! current connection. It gets no Raft messages at all if its release is too old, or if its build
+//! lacks the state's version. A member that was absent when the version was raised may return with
+//! such a build. If that entry reaches it before the sender has applied it, the member stops there.
 
 use super::access::PeerAccess;
-use crate::cluster::capabilities::{Capabilities, Capability, Survey};
-use crate::compat::releases::{AgedConfirmation, decode_capabilities, decode_identity};
+use crate::cluster::capabilities::{AgedConfirmation, Capability, Survey};
 use crate::driver::context::Context;
 use crate::driver::requests::rpc::CallId;
-use crate::health::error_cause::describe_outdated;
+use crate::health::error_cause::describe_too_old;
 use crate::messages::control::{Call, CallNumber, ControlMessage};
+use crate::messages::maintenance::{decode_capabilities, decode_identity};
 use crate::storage::capabilities;
 use crate::storage::member_files::Update;
-use holm_raft_core::{NodeId, Outbound, bug};
-use std::collections::BTreeSet;
+use holm_raft_core::{Body, Input, Message, NodeId, Outbound, bug};
 use std::sync::atomic::Ordering;
 
 /// The bit in a call number that marks a query. The lower bits are the time at which it was sent,
 /// so a query needs no timeout, and a response counts however slow the link is.
 const QUERY: u64 = 1 << 62;
 
-/// Connects the table of capabilities to the network, the disk and the log output.
-#[derive(Default)]
+/// Connects the table of capabilities to the network and the disk.
 pub(crate) struct Negotiation {
     saved: Vec<AgedConfirmation>,
-    /// The members for which the log has a warning, and no all-clear since.
-    warned: BTreeSet<NodeId>,
 }
 
 impl Negotiation {
@@ -37,21 +33,14 @@ impl Negotiation {
         for node in cx.connected_nodes() {
             on_connect(cx, node);
         }
-        Self { saved, ..Self::default() }
+        Self { saved }
     }
 
-    /// Repeats the queries for the peers' capabilities, accepts refused peers that were upgraded,
-    /// and saves the voters' capabilities if they have changed.
+    /// Repeats the queries for the peers' capabilities, and saves the voters' capabilities if they
+    /// have changed.
     pub(crate) fn advance(&mut self, cx: &mut Context) {
         send_queries(cx);
-        choose_token_format(cx);
-
-        let is_upgraded =
-            |id: &NodeId| cx.capabilities.of_peer(*id).is_some_and(|peer| is_sufficient(cx, peer));
-        for id in self.warned.extract_if(.., is_upgraded).collect::<Vec<_>>() {
-            cx.capabilities.outdated.remove(&id);
-            tracing::info!(node = cx.config.node, "member {id} was upgraded, and catches up");
-        }
+        publish_common_version(cx);
 
         cx.capabilities.forget_former_members(cx.raft.configuration());
         let voters = if needs_founder_versions(cx) {
@@ -64,44 +53,42 @@ impl Negotiation {
             cx.files.save(Update::Capabilities(voters));
         }
     }
-
-    /// Returns whether `outbound` may be sent. A peer whose build lacks a feature that the cluster
-    /// uses gets nothing, and is logged once. The core retransmits what is dropped.
-    pub(crate) fn allows(&mut self, cx: &mut Context, outbound: &Outbound) -> bool {
-        let (to, is_data) = match outbound {
-            Outbound::Message(message) => (message.to.node, false),
-            Outbound::Entries { to, .. } | Outbound::Snapshot { to, .. } => (to.node, true),
-        };
-
-        // The witness receives no commands.
-        if cx.raft.configuration().witness().is_some_and(|witness| witness.node == to) {
-            return true;
-        }
-
-        // Until its capabilities are known, a peer gets only data that every build can apply.
-        let Some(peer) = cx.capabilities.of_peer(to) else {
-            bug!(UnconfirmedPeerGetsData => return true);
-            return !is_data || in_use(cx) == Capabilities::default();
-        };
-        if is_sufficient(cx, peer) {
-            return true;
-        }
-
-        // `send_queries` tells a peer that it lacks the state's version. A build that is as new as
-        // `MaintenanceCalls` understands that message and stops, so it needs no warning here.
-        let stops_itself =
-            peer.version < cx.system.version() && peer.includes(Capability::MaintenanceCalls);
-        if !stops_itself && cx.capabilities.outdated.insert(to) && self.warned.insert(to) {
-            let node = cx.config.node;
-            let refusal = describe_outdated();
-            tracing::warn!(node, "member {to} is refused: {refusal}");
-        }
-        false
-    }
 }
 
-/// Publishes the newest format and state version of session tokens that all members can open.
-fn choose_token_format(cx: &Context) {
+/// Returns whether `outbound` may be sent. The core retransmits what is dropped.
+pub(crate) fn allows(cx: &mut Context, outbound: &Outbound) -> bool {
+    let (to, is_data) = match outbound {
+        Outbound::Message(Message { to, body, .. }) => (to, matches!(body, Body::Propose { .. })),
+        Outbound::Entries { to, .. } | Outbound::Snapshot { to, .. } => (to, true),
+    };
+
+    let is_allowed = match cx.capabilities.of_peer(to.node) {
+        Some(peer) if peer.is_too_old() => false,
+        // The witness receives no commands.
+        _ if cx.raft.configuration().witness().is_some_and(|it| it.node == to.node) => true,
+        // `send_queries` tells a peer that it lacks the version, at which the peer stops. The first
+        // condition is the common case, and takes no lock.
+        Some(peer) => {
+            peer.version >= cx.capabilities.own.version || peer.version >= cx.system.version()
+        }
+        None => {
+            bug!(UnconfirmedPeerGetsData => return true);
+            !is_data
+        }
+    };
+
+    // A request that never left this member can safely be retried.
+    if !is_allowed
+        && let Outbound::Message(message) = outbound
+        && let Body::Propose { number, .. } | Body::Read { number, .. } = message.body
+    {
+        cx.raft.step(Input::Unsent { number });
+    }
+    is_allowed
+}
+
+/// Publishes the newest state version whose session tokens all members can open.
+fn publish_common_version(cx: &Context) {
     if cx.capabilities.own.version == 0 {
         return;
     }
@@ -109,14 +96,11 @@ fn choose_token_format(cx: &Context) {
     let configuration = cx.raft.configuration();
     let ids = configuration.members().map(|(member, _)| member.id);
     let peers = ids.filter(|id| *id != cx.me && !configuration.is_witness(*id));
-    let builds: Vec<_> = peers.map(|id| cx.capabilities.last_confirmed(id)).collect();
-    let is_allowed =
-        builds.iter().flatten().all(|build| build.includes(Capability::VersionedTokens));
-    cx.system.allows_versioned_tokens.store(is_allowed, Ordering::Relaxed);
+    let builds = peers.map(|id| cx.capabilities.last_confirmed(id));
 
     // A member without a configuration does not know its peers.
     let own = if configuration.is_empty() { 0 } else { cx.capabilities.own.version };
-    let versions = builds.iter().map(|build| build.map_or(0, |build| build.version));
+    let versions = builds.map(|build| build.map_or(0, |build| build.version));
     cx.system.common_version.store(versions.fold(own, u32::min), Ordering::Relaxed);
 }
 
@@ -135,13 +119,6 @@ pub(crate) fn delays_formation(cx: &Context) -> bool {
 pub(crate) fn may_form_with(cx: &Context, peer: NodeId) -> bool {
     let is_witness = cx.config.topology.witness().is_some_and(|witness| witness.id == peer.0);
     !needs_founder_versions(cx) || is_witness || cx.capabilities.of_peer(peer).is_some()
-}
-
-/// Whether a peer can apply the log. The first condition is the common case, and takes no lock.
-fn is_sufficient(cx: &Context, peer: Capabilities) -> bool {
-    // The peer only has to support a version, even if it would not upgrade to it automatically.
-    let peer = Capabilities { automatic_version: peer.version, ..peer };
-    peer.includes(cx.capabilities.own) || peer.includes(in_use(cx))
 }
 
 /// Queries the capabilities of a peer that has just connected.
@@ -203,7 +180,12 @@ pub(crate) fn on_response(cx: &mut Context, access: &PeerAccess, id: CallId, res
     } else {
         cx.capabilities.merge(&voters, sent_ms);
     }
+
+    let was_too_old = cx.capabilities.is_too_old(node);
     cx.capabilities.confirm(id.member, peer, sent_ms);
+    if !was_too_old && cx.capabilities.is_too_old(node) {
+        tracing::warn!(node = cx.config.node, "member {node} {}", describe_too_old());
+    }
 
     if let Some(identity) = decode_identity(response).filter(|_| !is_witness) {
         let is_new = cx.capabilities.identity(node).is_none();
@@ -217,15 +199,5 @@ pub(crate) fn on_response(cx: &mut Context, access: &PeerAccess, id: CallId, res
 /// Returns the members' capabilities as this member knows them.
 pub(crate) fn survey(cx: &mut Context) -> Survey {
     let links = cx.transport.link_matrix();
-    let in_use = in_use(cx);
-    cx.capabilities.survey(cx.me, cx.raft.configuration(), &links, in_use)
-}
-
-/// Returns the capabilities that the applied state and the configuration require.
-fn in_use(cx: &Context) -> Capabilities {
-    let of_state = cx.system.in_use();
-    match cx.raft.configuration().witness() {
-        Some(_) => of_state.union(Capability::Witness),
-        None => of_state,
-    }
+    cx.capabilities.survey(cx.me, cx.raft.configuration(), &links, cx.system.in_use())
 }

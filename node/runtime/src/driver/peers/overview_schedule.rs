@@ -16,8 +16,7 @@ const VOTER_BYTES_PER_SLOT: u64 = 200;
 const ROW_BYTES: u64 = 16;
 /// The number of times that the pause doubles while the overview stays the same.
 const DOUBLINGS_MAX: u32 = 4;
-/// The number of slots in which a member gets every overview after it has connected. Older versions
-/// need ten overviews to detect that their disk was rolled back.
+/// The number of slots in which a member gets every overview after it has connected.
 const BURST_SLOTS: u64 = 20;
 /// The shortest pause between two overviews on a congested path, in slots.
 const CONGESTED_PAUSE_SLOTS: u64 = 10;

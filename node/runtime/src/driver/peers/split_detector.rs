@@ -154,7 +154,7 @@ impl SplitDetector {
         }
     }
 
-    /// Notes a handshake with a member of another cluster. An older version reveals no more.
+    /// Notes a handshake with a member of another cluster.
     fn on_handshake(&mut self, cx: &Context, node: NodeId) {
         if let Some(report) = self.reports.get_mut(&node) {
             report.heard_at_ms = cx.uptime_ms();

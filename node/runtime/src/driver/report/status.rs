@@ -4,11 +4,9 @@
 use super::fault_tolerance::{SituationMonitor, witness_status};
 use super::health_log::HealthLog;
 use super::write_monitor::{WriteProblemLog, write_health};
-use crate::cluster::capabilities::Capability;
 use crate::cluster::member_info::{MemberInfo, epoch_of, public_epoch};
 use crate::cluster::members::{IncarnationNumber, Member, Members, StorageKind};
 use crate::cluster::topology;
-use crate::compat::releases::{encode_report, encode_status};
 use crate::config::security::Security;
 use crate::config::stop::Stop;
 use crate::config::time::millis;
@@ -21,12 +19,12 @@ use crate::driver::machine::Machine;
 use crate::driver::peers::Peers;
 use crate::driver::peers::overviews::Overviews;
 use crate::driver::requests::Requests;
-use crate::health::error_cause::describe_too_old_to_restore;
-use crate::health::error_cause::{ErrorCause, MemberCause, describe_outdated};
+use crate::health::error_cause::{ErrorCause, MemberCause, describe_too_old};
 use crate::health::report::MemberReport;
 use crate::health::route::Route;
 use crate::health::status::{LinksStatus, MemberStatus, Role, Status};
 use crate::messages::control::Overview;
+use crate::messages::status::encode_report;
 use crate::storage::alarm::Alarm;
 use bytes::Bytes;
 use holm_raft_core as raft;
@@ -81,7 +79,7 @@ impl PeerView {
 /// Updates the member's report with the state of the Raft core and of the links.
 #[derive(Default)]
 pub(crate) struct Reporter {
-    /// The report's status. The released API has this channel, which closes when the driver ends.
+    /// The report's status. The channel closes when the driver ends.
     status: watch::Sender<Status>,
     /// The uptime at which the status was last published.
     published_at_ms: u64,
@@ -123,12 +121,6 @@ impl Reporter {
 
     /// Encodes the last published status as the response to a peer's status call.
     pub(crate) fn encode_for_peer(&self, cx: &Context, peer: NodeId) -> Bytes {
-        // An older version could not decode the URL of this member's web page if the response also
-        // had the trailer. The witness does not know the versions of its peers, but they
-        // ignore its URL.
-        let sends_trailer =
-            cx.is_witness || cx.capabilities.supports(peer, Capability::ErrorCauses) == Some(true);
-
         let access = cx.system.access_summary();
         let mut report = MemberReport { access, ..cx.report.with_status(&self.status.borrow()) };
 
@@ -139,7 +131,7 @@ impl Reporter {
             }
         }
 
-        if sends_trailer { encode_report(&report) } else { encode_status(&report) }.into()
+        encode_report(&report).into()
     }
 
     /// Publishes the member's current `Status` to the node's handles, and logs changes of leader
@@ -407,19 +399,16 @@ fn explain_refusals(
 
 /// Returns the most serious reason to refuse `node`, and its description.
 fn find_refusal(cx: &Context, sources: Sources<'_>, node: NodeId) -> Option<(ErrorCause, String)> {
-    if let Some(member) = cx.raft.configuration().member(node) {
-        if let Some(message) = sources.log.rollbacks.rollback_of(member.id) {
-            return Some((ErrorCause::RolledBack, message.clone()));
-        }
-        if cx.capabilities.outdated.contains(&node) {
-            bug!(OutdatedMemberUnreported => return None);
-            return Some((ErrorCause::Outdated, describe_outdated()));
-        }
+    if let Some(member) = cx.raft.configuration().member(node)
+        && let Some(message) = sources.log.rollbacks.rollback_of(member.id)
+    {
+        return Some((ErrorCause::RolledBack, message.clone()));
     }
 
     // These also apply before the cluster is formed.
-    if sources.startup.is_too_old_to_restore(node) {
-        return Some((ErrorCause::Outdated, describe_too_old_to_restore()));
+    if cx.capabilities.is_too_old(node) {
+        bug!(OutdatedMemberUnreported => return None);
+        return Some((ErrorCause::Outdated, format!("it {}", describe_too_old())));
     }
     if let Some(message) = cx.capabilities.describe_mismatch(node) {
         return Some((ErrorCause::OtherStateMachine, message));

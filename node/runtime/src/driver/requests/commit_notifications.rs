@@ -20,7 +20,7 @@ const CALLER_MS: u64 = 2_000;
 #[derive(Default)]
 pub(crate) struct CommitNotifications {
     queued: BTreeMap<NodeId, Notification>,
-    /// The peers that have announced that they have no callers. Older versions never do.
+    /// The peers that have announced that they have no callers.
     without_callers: BTreeSet<NodeId>,
 }
 

@@ -2,7 +2,6 @@
 //! one message, and likewise the leader's responses. The core on either side still sees single
 //! messages, so a batch that is lost, repeated or late is no new case for the protocol.
 
-use crate::cluster::capabilities::Capability;
 use crate::driver::context::Context;
 use crate::driver::context::trace;
 use crate::messages::control::ControlMessage;
@@ -72,16 +71,11 @@ impl Forwarder {
 }
 
 impl Queue {
-    /// Sends the messages as one batch, or singly if the recipient may not support batches.
-    fn send(self, cx: &mut Context) {
+    /// Sends the messages as one batch, unless there is only one.
+    fn send(mut self, cx: &mut Context) {
         let Message { to, term, .. } = self.messages[0];
-        if self.messages.len() == 1
-            || cx.capabilities.supports(to.node, Capability::MessageBatches) != Some(true)
-        {
-            for message in self.messages {
-                cx.send_message(message);
-            }
-            return;
+        if self.messages.len() == 1 {
+            return cx.send_message(self.messages.remove(0));
         }
 
         limit::record_hit("batches of forwarded messages");

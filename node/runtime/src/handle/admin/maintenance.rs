@@ -4,10 +4,10 @@
 use super::store_limits::Announcement;
 use crate::StateMachine;
 use crate::cluster::error::Error;
-use crate::compat::releases::{decode_response, encode_response};
 use crate::driver::{DriverRequest, IncomingCall, Service};
 use crate::handle::{Handle, Node, RpcError, WeakHandle};
 use crate::messages::control::{Call, CallError};
+use crate::messages::maintenance::{decode_response, encode_response};
 use crate::state::system::Command;
 use bytes::Bytes;
 use holm_raft_core::bug;

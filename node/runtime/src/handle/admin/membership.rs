@@ -5,7 +5,6 @@
 //! includes the index of the configuration that the change applies to.
 
 use crate::StateMachine;
-use crate::cluster::capabilities::Capability;
 use crate::cluster::error::Error;
 use crate::cluster::members::{
     Attempt, Change, ChangeOptions, LeaderRequest, LeaderResponse, Members, MembershipError,
@@ -155,10 +154,6 @@ impl Handle {
         attempt: Attempt,
     ) -> Result<Index, MembershipError> {
         let deadline = Deadline::new(self.caller_timeout(options.timeout));
-        if matches!(&change, Change::Add { new, .. } if new.member.is_witness()) {
-            self.require(Capability::Witness, &deadline).await?;
-        }
-
         let mut effect = Effect::None;
         let attempts =
             self.attempt_change(change, options, expect.0, attempt, &deadline, &mut effect);

@@ -3,13 +3,13 @@
 use super::maintenance::join_all;
 use crate::StateMachine;
 use crate::cluster::members::MemberRole;
-use crate::compat::releases::decode_report;
 use crate::driver::DriverRequest;
 use crate::handle::{Handle, Node, RpcError};
 use crate::health::diagnosis::{Diagnosis, Survey, Verdict};
 use crate::health::report::{ClusterReport, MemberReport, MemberResponse};
 use crate::health::status::Status;
 use crate::messages::control::{Call, CallError};
+use crate::messages::status::decode_report;
 use holm_raft_core::bug;
 use holm_state::machine::STORE_NAME;
 use std::sync::PoisonError;
@@ -104,7 +104,7 @@ impl Handle {
             RpcError::Unknown => format!("it did not respond within {timeout:?}"),
         })?;
 
-        let (report, _) = decode_report(&response).ok_or("it runs another version of holm")?;
+        let report = decode_report(&response).ok_or("it runs another version of holm")?;
         Ok(report)
     }
 

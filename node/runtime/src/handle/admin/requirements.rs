@@ -32,9 +32,6 @@ impl Handle {
         deadline: &Deadline,
     ) -> Result<Capabilities, Error> {
         let in_use = self.system.in_use();
-        bug!(EvictionNotNegotiated => if matches!(needed, Capability::ReplyEviction) {
-            return Ok(in_use);
-        });
         if in_use.includes(needed) {
             return Ok(in_use);
         }
@@ -50,14 +47,14 @@ impl Handle {
             Capability::Version(needed) | Capability::AutomaticVersion(needed) => {
                 Error::NotUpgraded { needed, version: self.system.version(), node, type_name: None }
             }
-            _ => Error::OldMember { node },
+            Capability::Protocol(_) => Error::OldMember { node },
         })
     }
 
     /// Decides whether the cluster may use `needed`, after waiting for the members whose response
     /// could change the decision. The inner result is that of [`Survey::permits`]: the usable
     /// capabilities, or a member that prevents the use.
-    pub(crate) async fn negotiate(
+    async fn negotiate(
         &self,
         needed: Capability,
         deadline: &Deadline,
@@ -95,29 +92,19 @@ impl Handle {
         self.ask_driver(DriverRequest::Survey).await
     }
 
-    /// Raises the state's version and its extension (the level of the store's commands) as far as
-    /// all members confirm. A state that uses no extension is left readable by every build.
+    /// Raises the state's version as far as all members confirm, and upgrades a store whose
+    /// extension (the level of its commands) is below the automatic one.
     async fn upgrade_state(&self) -> Result<(), Error> {
-        let version = self.system.version();
-        let extension = self.system.extension();
-        let uses_extension = extension > 0;
-        let is_extension_due = uses_extension && extension < Extension::AUTOMATIC as u8;
-        if !is_extension_due && version >= self.settings.automatic_version {
-            return Ok(());
-        }
-
-        bug!(AutomaticUpgradeSkipped => if !is_extension_due { return Ok(()) });
         // A new leader may not have applied an earlier upgrade, but a repetition has no effect.
-        let supported = self.survey().await?.unanimous();
-        self.propose_version(supported.automatic_version).await?;
-
-        if is_extension_due && supported.includes(Capability::Extension(Extension::AUTOMATIC)) {
+        if (1..Extension::AUTOMATIC as u8).contains(&self.system.extension()) {
             let body = Body::Command((self.machine.upgrade_command)().into());
             let deadline = Deadline::new(self.default_timeout());
             self.propose_with_retries(body, Dedup::Idempotent, &deadline).await?;
-            tracing::info!(
-                "upgraded the store; older versions of holm can no longer read its data"
-            );
+        }
+
+        bug!(AutomaticUpgradeSkipped => return Ok(()));
+        if self.system.version() < self.settings.automatic_version {
+            self.propose_version(self.survey().await?.unanimous().automatic_version).await?;
         }
         Ok(())
     }

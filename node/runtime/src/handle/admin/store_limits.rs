@@ -11,7 +11,7 @@ use crate::handle::Handle;
 use crate::state::capacity::{Limits, MemberLimits};
 use bytesize::ByteSize;
 use holm_state::usage::LimitCause;
-use serde::{Deserialize, Deserializer, Serialize};
+use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -23,18 +23,8 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Announcement {
     bytes: BTreeMap<u64, Option<u64>>,
-    /// Version 0.1.2 ignores this field, and does not send it.
-    #[serde(deserialize_with = "or_empty")]
     causes: BTreeMap<u64, LimitCause>,
-    /// Up to 0.1.4, a member has only its lowest limit, and ignores this field.
-    #[serde(deserialize_with = "or_empty")]
     disk_bytes: BTreeMap<u64, u64>,
-}
-
-fn or_empty<'de, D: Deserializer<'de>, T: Deserialize<'de>>(
-    input: D,
-) -> Result<BTreeMap<u64, T>, D::Error> {
-    BTreeMap::deserialize(input).or_else(|_| Ok(BTreeMap::new()))
 }
 
 impl Announcement {
@@ -47,14 +37,10 @@ impl Announcement {
     }
 
     fn into_limits(self) -> Limits {
-        let of_member =
-            |node, bytes: Option<u64>| match self.causes.get(node).copied().unwrap_or_default() {
-                LimitCause::DiskSpace => MemberLimits { memory: None, disk_bytes: bytes },
-                cause => MemberLimits {
-                    memory: bytes.map(|bytes| (bytes, cause)),
-                    disk_bytes: self.disk_bytes.get(node).copied(),
-                },
-            };
+        let of_member = |node, bytes: Option<u64>| MemberLimits {
+            memory: bytes.zip(self.causes.get(node).copied()),
+            disk_bytes: self.disk_bytes.get(node).copied(),
+        };
         self.bytes.iter().map(|(node, bytes)| (*node, of_member(node, *bytes))).collect()
     }
 }
@@ -210,16 +196,9 @@ mod tests {
     }
 
     #[test]
-    fn later_fields_are_optional_in_both_directions() {
+    fn announcement_keeps_its_encoding() {
         let decode = |bytes| postcard::from_bytes::<Announcement>(bytes).unwrap().into_limits();
         let limits = |memory, disk_bytes| Limits::from([(1, MemberLimits { memory, disk_bytes })]);
-        assert_eq!(
-            decode(&[1, 1, 1, 9]),
-            limits(Some((9, LimitCause::StoreBytesMax)), None),
-            "0.1.2"
-        );
-        assert_eq!(decode(&[1, 1, 1, 9, 1, 1, 0]), limits(None, Some(9)), "0.1.4");
-
         let both = limits(Some((9, LimitCause::MemoryPressure)), Some(7));
         let encoded = postcard::to_stdvec(&Announcement::new(&both)).unwrap();
         assert_eq!(encoded, [1, 1, 1, 9, 1, 1, 1, 1, 1, 7]);

@@ -1,8 +1,8 @@
 //! [`Node::verify`], which compares the members' states at one log index.
 //!
 //! The caller tells all members a random marker, and then proposes a clock entry with the marker as
-//! its idempotency key. Each member hashes its state when it applies that entry. The log needs no
-//! new kind of entry, so older members are unaffected, and a restart hashes nothing again.
+//! its idempotency key. Each member hashes its state when it applies that entry. The marker is
+//! only in memory, so a restart hashes nothing again.
 
 use super::maintenance::{Request, explain};
 use crate::StateMachine;
@@ -33,7 +33,7 @@ pub struct Verification {
     /// The result for each member except the witness, in the order of their ids.
     pub members: Vec<MemberVerdict>,
     /// Whether the state is in a [database](crate::DurableStateMachine), which determines how to
-    /// repair a member that differs. `None` in a result from version 0.1.3 or earlier.
+    /// repair a member that differs.
     pub has_database: Option<bool>,
 }
 

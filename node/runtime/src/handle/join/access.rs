@@ -1,14 +1,13 @@
 //! Fetches the access rules of the HTTP API for a member that has just joined.
 
 use super::{JoinError, JoinTicket, load_or_create_identity, pause_before_retry, send_request};
-use crate::compat::join_requests::RefusalCause;
 use crate::config::Config;
 use crate::config::access::ReportedRules;
 use crate::config::environment::Environment;
 use crate::config::time::deadline_after;
 use crate::driver::non_member_identity;
 use crate::messages::join_protocol::{
-    JoinRequest, JoinResponse, ResponseKey, consumer_id, decode, encode,
+    JoinRequest, JoinResponse, OTHER_VERSION, ResponseKey, consumer_id, decode, encode,
 };
 use holm_raft_core::Backoff;
 use holm_transport::KeyPair;
@@ -17,8 +16,8 @@ use std::time::Duration;
 /// Requests the cluster's access rules, after a data member's [`join`](super::join) with the same
 /// arguments. Dropping the future has no effect on the cluster.
 ///
-/// Returns `None` if the rules are unknown, for example because the members are too old. The
-/// witness can forge that result, so it never means that the cluster is open.
+/// Returns `None` if the rules are unknown, for example because a member serves no HTTP API.
+/// The witness can forge that result, so it never means that the cluster is open.
 ///
 /// # Errors
 /// As for `join`.
@@ -78,8 +77,8 @@ pub(super) fn rules_context(consumer: [u8; 32]) -> Vec<u8> {
     encode(&("access rules", consumer))
 }
 
-/// Appends the addresses of the other members that this one may dial. During an upgrade, they may
-/// be newer than the members at the `given` addresses.
+/// Appends the addresses of the other members that this one may dial. They may know the rules if
+/// the members at the `given` addresses don't.
 fn with_other_members(given: &[String], config: &Config) -> Vec<String> {
     let mut addresses = given.to_vec();
     for member in &config.topology.members {
@@ -105,10 +104,7 @@ enum Outcome {
 impl Outcome {
     fn decode(bytes: &[u8], key: &ResponseKey) -> Self {
         let invalid = || Self::Later("the response is invalid".into());
-        let Some(response) = decode::<JoinResponse>(bytes) else { return invalid() };
-        if response.refusal_cause() == Some(RefusalCause::OtherVersion) {
-            return Self::Unknown;
-        }
+        let Some(response) = decode(bytes) else { return invalid() };
 
         match response {
             JoinResponse::AccessRules(encrypted) => {
@@ -119,6 +115,7 @@ impl Outcome {
                     None => invalid(),
                 }
             }
+            JoinResponse::Refused(why) if why == OTHER_VERSION => Self::Unknown,
             JoinResponse::Refused(why) => Self::Refused(why),
             JoinResponse::Later(why) => Self::Later(why),
             _ => invalid(),
@@ -181,7 +178,7 @@ mod tests {
                 .unwrap()
         };
 
-        // Like an old member, one without an HTTP API has no rules in its status.
+        // A member without an HTTP API has no rules in its status.
         for id in 1..=2 {
             cluster[id].handle.system.set_access_rules(SharedAccessRules::default());
             assert_eq!(fetch(&contacts).await, None);

@@ -11,28 +11,25 @@
 mod access;
 
 use super::{JOIN_PURPOSE, JoinFields, TicketKind, ticket_context, topology_from_admission};
-use crate::cluster::capabilities::{Capabilities, Capability};
 use crate::cluster::error::Error;
 use crate::cluster::member_info::{MemberInfo, epoch_of};
 use crate::cluster::members::{
     Change, IncarnationNumber, Members, MembershipError, NewMember, Promotion, Refusal,
 };
 use crate::cluster::topology::{Link, Member, Topology};
-use crate::compat::join_requests::{
-    AT_WITNESS, NOT_IN_TOPOLOGY_FILE, OTHER_VERSION, UNSTATED_EXTENSION, WRONG_MEMBER,
-};
 use crate::config::Config;
 use crate::driver::{DriverRequest, IncomingCall, Service};
 use crate::handle::read::{Consistency, ReadOptions};
 use crate::handle::writes::tickets::Ticket;
 use crate::handle::{Handle, WeakHandle};
 use crate::health::description::ClusterDescription;
-use crate::health::error_cause::OUTDATED_REASON;
+use crate::health::error_cause::describe_too_old;
 use crate::health::route::Route;
 use crate::messages::control::Call;
 use crate::messages::endorsement::{Credential, Party, shared_secret};
 use crate::messages::join_protocol::{
-    Admission, JoinRequest, JoinResponse, Occupant, ResponseKey, consumer_id, decode, encode,
+    Admission, JoinRequest, JoinResponse, NOT_IN_TOPOLOGY_FILE, OTHER_VERSION, Occupant,
+    ResponseKey, consumer_id, decode, encode,
 };
 use crate::state::replica::ReplicaError;
 use crate::state::system::tickets::RejectReason;
@@ -150,8 +147,9 @@ impl JoinServer {
                 match decrypt_ticket(node, &ticket, &ticket_context(consumer, fields)).await {
                     Ok(Some(ticket)) => ResponseKey::new(&ticket.name().0, consumer, request)
                         .authenticate(&admit(node, peer, &ticket.reveal(), fields, links).await),
-                    // An empty ticket is treated like any unknown one, and changes nothing.
-                    Ok(None) => admit(node, peer, "", fields, links).await,
+                    Ok(None) => {
+                        JoinResponse::Refused(ticket_refusal_message(RejectReason::Unknown).into())
+                    }
                     Err(response) => response,
                 }
             }
@@ -171,15 +169,8 @@ impl JoinServer {
             Some(_) if peer.is_forwarded => {
                 JoinResponse::Refused("this request needs a direct connection".into())
             }
-            Some(JoinRequest::Join { ticket, info }) => {
-                // The oldest format states no capabilities, so assume those of an old release.
-                let fields =
-                    JoinFields { info: &info, extension: UNSTATED_EXTENSION, version: Some(0) };
-                admit(node, peer, &ticket, fields, links).await
-            }
-            Some(JoinRequest::JoinWithExtension { ticket, info, extension, version }) => {
-                let fields = JoinFields { info: &info, extension, version };
-                admit(node, peer, &ticket, fields, links).await
+            Some(JoinRequest::Join { .. } | JoinRequest::JoinWithExtension { .. }) => {
+                JoinResponse::Refused(format!("the new member {}", describe_too_old()))
             }
             Some(JoinRequest::Occupant) => handle_removal_check(node, peer).await,
             Some(JoinRequest::Credential(credential)) => {
@@ -212,9 +203,7 @@ async fn forward(
     };
 
     forward_to(node, peer, request, target).await.unwrap_or_else(|| {
-        JoinResponse::Later(format!(
-            "the witness got no response from member {target}, which must run holm 0.1.3 or later"
-        ))
+        JoinResponse::Later(format!("the witness got no response from member {target}"))
     })
 }
 
@@ -308,12 +297,6 @@ async fn admit(
     fields: JoinFields<'_>,
     links: &[Link],
 ) -> JoinResponse {
-    // The witness knows the cluster's secret, so it could use a plaintext ticket itself.
-    if node.is_witness() {
-        let hint = "join through a data member now, which uses up this ticket";
-        return JoinResponse::Refused(format!("{AT_WITNESS}; {hint}"));
-    }
-
     let id = peer.from.node.0;
     let incarnation = IncarnationNumber(peer.from.incarnation.0);
     let Ok(mut info) = MemberInfo::decode(fields.info) else {
@@ -325,7 +308,7 @@ async fn admit(
         Ok(members) => members,
         Err(response) => return response,
     };
-    if let Err(response) = check_build(node, fields.extension, fields.version).await {
+    if let Err(response) = check_build(node, fields.version).await {
         return response;
     }
 
@@ -347,7 +330,9 @@ async fn admit(
     };
     let Some(kind) = TicketKind::from_payload(&payload, id) else {
         let hint = "request a new ticket";
-        return JoinResponse::Refused(format!("{WRONG_MEMBER} {id}, and is now used up; {hint}"));
+        return JoinResponse::Refused(format!(
+            "the ticket is not for member {id}, and is now used up; {hint}"
+        ));
     };
 
     // The node need not be at the site of the member that the witness has chosen.
@@ -469,35 +454,17 @@ fn failed_change_response(error: &MembershipError) -> JoinResponse {
 /// Refuses a joining node whose build is too old for the replicated state. The check runs before
 /// the node's ticket is consumed, so the ticket remains usable after an upgrade.
 ///
-/// `extension` is the newest level of store commands that the node supports, and `version` the
-/// newest version of the state, if the node has stated one.
-pub(crate) async fn check_build(
-    node: &Handle,
-    extension: u8,
-    version: Option<u32>,
-) -> Result<(), JoinResponse> {
+/// `version` is the newest version of the state that the node supports, if it has stated one.
+async fn check_build(node: &Handle, version: Option<u32>) -> Result<(), JoinResponse> {
     // This member can apply the state, so a build that is at least as new can too.
-    let version = version.unwrap_or(node.machine.state_version);
-    if extension >= Capabilities::CURRENT.extension && version >= node.machine.state_version {
+    let Some(version) = version.filter(|version| *version < node.machine.state_version) else {
         return Ok(());
-    }
+    };
 
     let cluster_version =
         node.version().await.map_err(|error| JoinResponse::Later(error.to_string()))?;
     let result = ReplicaError::check_version(cluster_version, version);
-    result.map_err(|error| JoinResponse::Refused(error.to_string()))?;
-
-    // An older build suffices while the cluster uses no feature that the build lacks.
-    let build =
-        Capabilities::from_extension(extension).union(Capability::AutomaticVersion(version));
-    if build.includes(node.system.in_use()) {
-        return Ok(());
-    }
-
-    let reason = OUTDATED_REASON;
-    let version = env!("CARGO_PKG_VERSION");
-    let hint = format!("upgrade it to holm {version}, and join with the same ticket");
-    Err(JoinResponse::Refused(format!("{reason}; {hint}")))
+    result.map_err(|error| JoinResponse::Refused(error.to_string()))
 }
 
 /// Explains why a join ticket was refused. The peer has proved that it knows the cluster's secret,

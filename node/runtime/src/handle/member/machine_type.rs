@@ -1,8 +1,8 @@
 //! Stand-ins for the state machine's type, for code that is compiled only once.
 
 use crate::StateMachine;
-use crate::compat::state_name;
 use crate::handle::Handle;
+use crate::legacy::state_name;
 use crate::state::downgrade::{OlderProposal, downgrade};
 use crate::state::envelope::Body;
 use holm_state::codec::{Downgrade, Layout};

@@ -1,7 +1,6 @@
 //! `Node::propose_batch`: many commands in one log entry.
 
 use crate::StateMachine;
-use crate::cluster::capabilities::Capability;
 use crate::cluster::error::Error;
 use crate::handle::{Node, ProposeOptions, check_size};
 use crate::state::command_list::CommandListBuilder;
@@ -46,7 +45,7 @@ impl<S: StateMachine> Node<S> {
     ///
     /// # Errors
     /// [`Error::TooLarge`] if the encoded commands and their lengths together exceed
-    /// [`command_bytes_max`](crate::Config::command_bytes_max), [`Error::OldMember`], or as for
+    /// [`command_bytes_max`](crate::Config::command_bytes_max), or as for
     /// [`propose`](Self::propose).
     pub async fn propose_batch(
         &self,
@@ -77,7 +76,6 @@ impl<S: StateMachine> Node<S> {
 
         bug!(BatchOmitsItsKey => key = None);
         let deadline = self.handle.proposal_deadline(options.timeout);
-        self.handle.require(Capability::Batches, &deadline).await?;
         self.handle.require_version(version, &deadline).await?;
         Ok(self.handle.propose_under_key(body, key, &deadline).await?.downcast())
     }

@@ -2,7 +2,6 @@
 
 use super::client::Client;
 use crate::StateMachine;
-use crate::cluster::capabilities::Capability;
 use crate::cluster::error::{Error, Outcome};
 use crate::driver::requests::memory_budget::Reservation;
 use crate::handle::{Deadline, Handle, Node};
@@ -32,8 +31,6 @@ const WAITER_BYTES: usize = 128;
 const QUIET_YIELDS: usize = 3;
 /// An entry is closed after this many yields, even if commands keep arriving.
 const YIELDS_MAX: usize = 64;
-/// The time between two attempts to use batches in a cluster that has never had one.
-const NEGOTIATION_PAUSE: Duration = Duration::from_secs(10);
 
 /// Proposes the commands of concurrent callers together, each exactly once. Created by
 /// [`Node::batcher`]. Give a clone to each task, because only clones share entries.
@@ -94,7 +91,6 @@ struct Queue<R> {
     next_number: u64,
     /// Whether a task is submitting the waiters.
     has_task: bool,
-    next_negotiation: Option<Instant>,
 }
 
 struct Waiter<R> {
@@ -125,12 +121,7 @@ impl<S: StateMachine> Node<S> {
     /// concurrent callers, because they share log entries.
     #[must_use]
     pub fn batcher(&self) -> Batcher<S> {
-        let queue = Queue {
-            waiters: BTreeMap::new(),
-            next_number: 0,
-            has_task: false,
-            next_negotiation: None,
-        };
+        let queue = Queue { waiters: BTreeMap::new(), next_number: 0, has_task: false };
         let shared = Shared {
             client: self.client(),
             callers: AtomicUsize::new(0),
@@ -270,29 +261,9 @@ impl<S: StateMachine> Shared<S> {
     }
 
     /// Whether a command can share an entry. One with fields of a later version might fail it.
-    fn may_share(self: &Arc<Self>, command: &Bytes) -> bool {
-        let handle = self.handle();
-        if !handle.system.in_use().includes(Capability::Batches) {
-            self.introduce_batches();
-            return false;
-        }
-
+    fn may_share(&self, command: &Bytes) -> bool {
         (command.len() + VARINT_BYTES_MAX) * COMMANDS_PER_ENTRY_MIN <= self.entry_bytes_max()
-            && !handle.has_later_fields(&Body::Command(command.clone()))
-    }
-
-    /// Proposes the cluster's first batch in the background, since that may wait for any member.
-    fn introduce_batches(self: &Arc<Self>) {
-        let now = Instant::now();
-        let mut queue = self.queue();
-        if queue.next_negotiation.is_some_and(|next| now < next) {
-            return;
-        }
-        queue.next_negotiation = Some(now + NEGOTIATION_PAUSE);
-        drop(queue);
-
-        let client = self.client.clone();
-        self.handle().runtime.spawn(async move { client.propose_batch(Vec::new()).await.is_ok() });
+            && !self.handle().has_later_fields(&Body::Command(command.clone()))
     }
 
     fn enqueue<'a>(self: &'a Arc<Self>, waiter: Waiter<S::Reply>) -> Place<'a, S> {

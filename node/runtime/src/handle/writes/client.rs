@@ -2,7 +2,6 @@
 
 use super::client_session::ClientSession;
 use crate::StateMachine;
-use crate::cluster::capabilities::Capability;
 use crate::cluster::error::Error;
 use crate::handle::{Deadline, Handle, Node};
 use crate::state::envelope::{Body, Dedup};
@@ -82,7 +81,6 @@ impl<S: StateMachine> Client<S> {
     ) -> Result<Applied<Vec<S::Reply>>, Error> {
         let (body, version) = self.node.encode_batch(commands)?;
         let deadline = self.node.handle.proposal_deadline(None);
-        self.node.handle.require(Capability::Batches, &deadline).await?;
         self.propose_in_session(deadline, body, version).await.map(AnyApplied::downcast)
     }
 

@@ -1,9 +1,8 @@
 //! Frees space in a retry cache that a few large replies have filled.
 //!
-//! Older builds cache replies of any size, and all members must reject the same commands. Large
-//! replies are therefore evicted by a log entry, and only once the cache is full.
+//! All members must reject the same commands, also when they replay an old log. Large replies are
+//! therefore evicted by a log entry, and only once the cache is full.
 
-use crate::cluster::capabilities::Capability;
 use crate::handle::{Deadline, Handle};
 use crate::state::system::Command;
 use std::pin::Pin;
@@ -35,7 +34,6 @@ impl Handle {
 
             // A trial on the copy avoids a log entry that would free nothing.
             let has_evicted = cache_copy.evict_large_replies() > 0
-                && self.require(Capability::ReplyEviction, deadline).await.is_ok()
                 && self.propose_system(&Command::EvictLargeReplies).await.is_ok();
             *next_search_ms = if has_evicted { 0 } else { self.clock.now() + SEARCH_PAUSE_MS };
             has_evicted

@@ -4,15 +4,13 @@
 //! attempt uses the first of these that applies:
 //!
 //! 1. The fingerprint that the caller has supplied.
-//! 2. A digest that ignores order, if the command has a hash map or a hash set, and no member is
-//!    known to be older than 0.1.4. Such a member could receive the retry, and would reject it.
-//! 3. The digest of the encoded command, which all releases compute alike.
+//! 2. A digest that ignores order, if the command has a hash map or a hash set.
+//! 3. The digest of the encoded command.
 //!
 //! A retry may match any of the three, in the encoding of any state version, because its first
 //! attempt may precede an upgrade.
 
 use crate::StateMachine;
-use crate::cluster::capabilities::{Capability, Presence};
 use crate::cluster::error::Error;
 use crate::config::blocking::run_blocking;
 use crate::handle::internals::check_key;
@@ -26,17 +24,11 @@ use holm_state::codec::Downgrade;
 use holm_state::digest::digest;
 use holm_state::hash::digest_if_unordered;
 use serde::Serialize;
-use std::sync::atomic::Ordering;
-use std::time::Duration;
 
 /// Keeps the fingerprints of a batch apart from those of a command, whose reply has another type.
 const BATCH_PREFIX: &[u8] = b"holm batch ";
 /// The largest input that is hashed on the caller's thread, which takes about 0.1 ms.
 const INLINE_DIGEST_BYTES_MAX: usize = 32 << 10;
-/// The time for which the finding that no member is old gets reused, in milliseconds.
-const SURVEY_LIFETIME_MS: u64 = 1_000;
-/// The longest wait for the capabilities of members that are connecting.
-const SURVEY_WAIT_MAX: Duration = Duration::from_secs(1);
 
 /// A caller's idempotency key, with the fingerprints that need more than the encoded command.
 pub(crate) struct CallerKey {
@@ -149,11 +141,7 @@ impl Handle {
         let (encoded, unordered) = self.fingerprints_at(version, &body, &key).await?;
         let dedup = |fingerprint| Dedup::Keyed(IdempotencyKey { fingerprint, ..encoded.clone() });
 
-        let mut preferred = key.supplied;
-        if preferred.is_none() && unordered.is_some() && !self.has_old_member(deadline).await? {
-            preferred = unordered;
-        }
-        let preferred = preferred.unwrap_or(encoded.fingerprint);
+        let preferred = key.supplied.or(unordered).unwrap_or(encoded.fingerprint);
         match self.propose_with_retries(body.clone(), dedup(preferred), deadline).await {
             Err(Error::KeyReused) => {}
             result => return result,
@@ -171,35 +159,6 @@ impl Handle {
         }
         Err(Error::KeyReused)
     }
-
-    /// Returns whether a member is known to compare only the digests of encoded commands. A wrong
-    /// result can get a retry rejected, but never applied twice.
-    async fn has_old_member(&self, deadline: &Deadline) -> Result<bool, Error> {
-        self.require_data()?;
-        if self.clock.now() < self.no_old_member_until_ms.load(Ordering::Relaxed) {
-            return Ok(false);
-        }
-
-        // After a start or a reconnection, the capabilities are missing or stale.
-        let grace = deadline.at_most(SURVEY_WAIT_MAX.min(deadline.remaining() / 2));
-        let survey = loop {
-            let has_leader = self.status.borrow().leader.is_some();
-            let survey =
-                deadline.run(self.survey()).await.ok_or_else(|| deadline.unavailable())??;
-            let is_pending =
-                survey.members.iter().any(|member| member.presence == Presence::Pending);
-            if (has_leader && !is_pending) || !self.pause_before_retry(&grace).await {
-                break survey;
-            }
-        };
-        if survey.is_known_to_lack(Capability::UnorderedFingerprints) {
-            return Ok(true);
-        }
-
-        let until_ms = self.clock.now().saturating_add(SURVEY_LIFETIME_MS);
-        self.no_old_member_until_ms.store(until_ms, Ordering::Relaxed);
-        Ok(false)
-    }
 }
 
 /// Turns the `hash` of a command or a batch into a fingerprint of the kind `label`.
@@ -211,7 +170,7 @@ fn derive(body: &Body, label: &str, hash: &[u8]) -> Fingerprint {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::{Cluster, Counter, TIMEOUT, wait_for_links};
+    use crate::testing::{Cluster, Counter, TIMEOUT};
     use crate::{Applied, ProposeOptions};
     use std::collections::HashSet;
 
@@ -245,21 +204,6 @@ mod tests {
         let cluster = Cluster::<Counter>::start(2).await;
         let first = propose_as_release(&cluster[1], 1).await;
         assert_eq!(propose_set(&cluster[2], 50, 1).await, Ok(first));
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn retry_on_earlier_release_matches_first_attempt() {
-        const PROTOCOL_OF_0_1_3: u8 = 2;
-        let cluster = Cluster::<Counter>::start(3).await;
-        cluster.stop([3]).await;
-        let mut builder = cluster.builder::<Counter>(3);
-        builder.options.driver_options.capabilities.protocol = PROTOCOL_OF_0_1_3;
-        let old = builder.open(Counter::default()).await.unwrap();
-        old.propose(0).await.unwrap();
-        wait_for_links(&cluster[1]).await;
-
-        let first = propose_set(&cluster[1], 50, 1).await.unwrap();
-        assert_eq!(propose_as_release(&old, 1).await, first);
     }
 
     #[tokio::test(start_paused = true)]

@@ -313,8 +313,8 @@ const BITS_PER_CHARACTER: usize = 5;
 const GROUP_LENGTH: usize = 4;
 /// The length of the secret plus two bytes for the 12-bit checksum.
 const CHECKSUMMED_BYTES: usize = SECRET_BYTES + 2;
-/// The last bytes of a join ticket that must never be sent in plaintext. They are part of the
-/// secret, so that all tickets have one format, and leave 104 random bits.
+/// The last bytes of a join ticket, without which 0.1.6 could be made to send it in plaintext.
+/// They are part of the secret, so that all tickets have one format, and leave 104 random bits.
 const ENCRYPTED_ONLY_SUFFIX: &[u8] = b"enc";
 
 /// A one-time secret that any holder can consume. `Debug` does not show the secret; use
@@ -350,10 +350,6 @@ impl Ticket {
     /// Marks a join ticket that has not been issued yet as one to send only in encrypted form.
     pub(crate) fn require_encryption(&mut self) {
         self.0[SECRET_BYTES - ENCRYPTED_ONLY_SUFFIX.len()..].copy_from_slice(ENCRYPTED_ONLY_SUFFIX);
-    }
-
-    pub(crate) fn requires_encryption(&self) -> bool {
-        self.0.ends_with(ENCRYPTED_ONLY_SUFFIX)
     }
 
     /// Encrypts the ticket for one consumer. The key derives from the ticket's hash, which is in

@@ -145,7 +145,7 @@ fn distant_member_causes_a_warning_only_as_leader() {
 #[test]
 fn faulty_member_degrades_the_cluster() {
     type Fault = fn(&mut Status);
-    let faults: [(Fault, &str); 11] = [
+    let faults: [(Fault, &str); 9] = [
         (|own| own.role = "diverged".into(), "member 3 has diverged"),
         (|own| own.role = "starting".into(), "member 3 is starting"),
         (|own| own.role = "repairing".into(), "member 3 has lost entries to corruption"),
@@ -155,17 +155,6 @@ fn faulty_member_degrades_the_cluster() {
         (|own| (own.term, own.leader) = (9, None), "member 3 does not follow the leader"),
         (|own| own.disk.state = DiskState::Stalled, "member 3: disk stalled"),
         (|own| own.secrets.insert(0, "8a".into()), "the secret that member 3 uses is unknown"),
-        (
-            |own| own.members[0].last_error = Some("has lost data that it acknowledged".into()),
-            "member 1 has lost data",
-        ),
-        (
-            |own| {
-                own.members[0].last_error =
-                    Some("its binary is too old for the cluster's state; upgrade it".into())
-            },
-            "member 1 is refused: its binary is too old",
-        ),
     ];
     for (fault, problem) in faults {
         Case::healthy().with(3, fault).assert("degraded", &[problem]);
@@ -348,8 +337,8 @@ fn empty_collector_takes_roles_from_leader() {
 
 #[test]
 fn reverted_witness_is_not_restored() {
-    let error = Some("has lost data that it acknowledged".into());
-    let survey = Case::healthy().with(1, |one| one.members[2].last_error = error);
+    let causes = parse(json!([{ "node": 3, "cause": "rolled_back" }]));
+    let survey = Case::healthy().report(1, |one| one.error_causes = causes);
     assert!(survey.problems().contains("hint: start it on the newest copy"));
     assert!(
         survey

@@ -15,8 +15,7 @@ const DISTANCE_MARGIN: Duration = Duration::from_millis(250);
 const DISK_HINT: &str = "check the device and its load";
 
 impl Cluster<'_> {
-    /// Reports that too few voters store entries. This needs no waiting write, and also works with
-    /// a leader of an older version.
+    /// Reports that too few voters store entries. This needs no waiting write.
     pub(super) fn find_failed_quorum(&self) -> Option<Problem> {
         let can_acknowledge = |id| match self.statuses.get(&id) {
             Some(status) => self.follows_leader(status) && !has_failed(status.disk),
@@ -132,7 +131,7 @@ impl Cluster<'_> {
 }
 
 /// Returns whether a disk has stopped storing entries. The first syncs of a disk that has become
-/// slow count as short stalls, and on an older version all of them do.
+/// slow count as short stalls.
 const fn has_failed(disk: DiskStatus) -> bool {
     match disk.state {
         DiskState::Ok => false,

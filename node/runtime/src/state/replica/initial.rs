@@ -2,7 +2,7 @@
 
 use super::database::{LOADING_MARKER, storage_error};
 use super::{Replica, ReplicaError};
-use crate::compat::state_name;
+use crate::legacy::state_name;
 use crate::messages::identity::{Contents, Identity, MachineName};
 use crate::messages::origin::Fingerprint;
 use crate::state::system::Command;

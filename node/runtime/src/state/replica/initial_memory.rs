@@ -2,7 +2,7 @@
 
 use super::frozen::{HEADER_BYTES, OwnState, read, uncompressed_bytes};
 use super::{Replica, ReplicaError};
-use crate::compat::state_name;
+use crate::legacy::state_name;
 use crate::messages::identity::Contents;
 use bytes::Bytes;
 use holm_state::codec::{Downgrade, Layout};

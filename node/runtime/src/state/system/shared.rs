@@ -73,8 +73,6 @@ pub struct SharedState {
     pub(crate) slow_step_ms_max: AtomicU64,
     /// Whether the state may still lack a new cluster's initial version.
     pub(crate) awaits_initial_version: AtomicBool,
-    /// Whether no member is known to refuse a session token that names its state version.
-    pub(crate) allows_versioned_tokens: AtomicBool,
     /// The highest state version that all members are known to support.
     pub(crate) common_version: AtomicU32,
     /// Whether the application keeps its state in a database. Set while the member opens.
@@ -131,7 +129,6 @@ impl SharedState {
             retries: Mutex::default(),
             app_expiry_ms: AtomicU64::new(NO_EXPIRY_MS),
             last_write: AtomicU64::new(0),
-            allows_versioned_tokens: AtomicBool::new(false),
             common_version: AtomicU32::new(0),
             changed: Notify::new(),
             status_changed: Notify::new(),
@@ -275,22 +272,7 @@ impl SharedState {
 
     /// Returns the capabilities that the applied state requires of every member.
     pub(crate) fn in_use(&self) -> Capabilities {
-        let State { version, has_batches, has_evictions, has_initial_version, .. } =
-            self.read().state;
-
-        let mut in_use = Capabilities::from_extension(self.extension());
-        in_use = in_use.union(Capability::AutomaticVersion(version));
-        if has_initial_version {
-            in_use = in_use.union(Capability::InitialVersion);
-        }
-        if has_evictions {
-            in_use = in_use.union(Capability::ReplyEviction);
-        }
-        if has_batches {
-            bug!(BatchesNotInUse => return in_use);
-            in_use = in_use.union(Capability::Batches);
-        }
-        in_use
+        Capability::AutomaticVersion(self.version()).into()
     }
 
     /// Records that the log has a batch of commands. Only the first call takes the write lock.

@@ -1,7 +1,7 @@
 //! [`EntrySummary`]: what an entry is, as far as that is known without a state machine.
 
-use crate::compat::records::is_record;
 use crate::state::envelope::{Body, Dedup, Envelope};
+use crate::state::system::records::is_record;
 use crate::state::system::{Command, claims, keys, tickets};
 use crate::storage::recover::NodeIds;
 use bytes::Bytes;

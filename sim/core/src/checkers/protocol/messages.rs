@@ -68,9 +68,7 @@ impl Validator {
                 self.processes[me].is_exchange_settled = false;
                 self.processes[me].followed_term = None;
             }
-            Input::Control { .. } | Input::Substitute { .. } => {
-                self.processes[me].is_exchange_settled = false
-            }
+            Input::Control { .. } => self.processes[me].is_exchange_settled = false,
             Input::MatchIndex { member, matched } => {
                 self.on_match_index(me, view, member, matched)?
             }

@@ -201,8 +201,7 @@ impl Plan {
             let lasting = request_delay + random.logarithmic(MARGINS);
             self.insert_gap(time, pause + lasting, suits_every_build, random);
 
-            let release =
-                if random.one_in(4) { Release::V0_1_2 } else { random.pick(&Release::ALL) };
+            let release = if random.one_in(4) { Release::TooOld } else { Release::Current };
             let newest = u64::from(STATE_VERSION);
             let state_version = if random.one_in(2) { newest } else { random.below(newest) };
             self.add(time + pause, Action::Upgrade { member, release, state_version, lasting });

@@ -17,11 +17,11 @@ use holm_transport::{PublicKey, Reachability};
 use std::collections::BTreeSet;
 
 /// The pause after the first request for endorsement chains, in ticks. The pause doubles with each
-/// request, because members of older versions log a warning for each request.
+/// request.
 const REQUEST_TICKS_MIN: u64 = 4;
 const REQUEST_TICKS_MAX: u64 = 6_400;
 /// The maximum number of ticks for which a new member ignores log replication while it waits for
-/// endorsement chains. The wait is bounded because members of older versions never send chains.
+/// endorsement chains. The wait is bounded because the peers may have none.
 const DEFER_TICKS: u64 = 200;
 /// The number of ticks after which a waiting new member asks for the configuration again.
 const CONFIGURATION_RETRY_TICKS: u64 = DEFER_TICKS / 8;

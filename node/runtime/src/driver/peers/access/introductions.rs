@@ -13,16 +13,15 @@
 //! remaining members connect too.
 
 use super::{PeerAccess, witness_node};
-use crate::cluster::capabilities::Capability;
 use crate::cluster::member_info::{MemberInfo, epoch_of};
 use crate::cluster::topology::Member;
-use crate::compat::join_requests::RefusalCause;
 use crate::config::time::millis;
 use crate::driver::context::Context;
 use crate::driver::context::schedule::RateLimit;
 use crate::driver::peers::queries::Queries;
 use crate::messages::control::ControlMessage;
 use crate::messages::endorsement::{Credential, Introduction, Party};
+use crate::messages::join_protocol::NOT_IN_TOPOLOGY_FILE;
 use crate::messages::join_protocol::{JoinRequest, JoinResponse, decode, encode};
 use crate::storage::links::{addresses_from_file, peer_for_member, peers_from_file};
 use holm_raft_core::{Incarnation, Index, MemberId, NodeId, bug};
@@ -138,9 +137,7 @@ impl PeerAccess {
     /// forwards the proof, because it is not trusted to report the membership itself.
     fn introduce_through_witness(&self, cx: &Context) {
         bug!(WitnessForwardsNoIntroductions => return);
-        let forwards = |node: &NodeId| {
-            cx.capabilities.supports(*node, Capability::ForwardsIntroductions) == Some(true)
-        };
+        let forwards = |node: &NodeId| cx.capabilities.of_peer(*node).is_some();
         let witness = self.configurations().filter_map(witness_node).find(forwards);
         let Some(witness) = witness else { return };
         let Some(pair) = cx.key_pair() else { return };
@@ -278,7 +275,7 @@ impl PeerAccess {
             return None;
         }
 
-        self.admit(cx, node, key, Some(credential))?;
+        self.admit(cx, node, key, credential)?;
         Some(self.credential_for(cx, node))
     }
 
@@ -291,14 +288,9 @@ impl PeerAccess {
         address: String,
         response: &NonMemberResponse,
     ) {
-        let decoded: Option<JoinResponse> = decode(&response.answer);
-        let cause = decoded.as_ref().and_then(JoinResponse::refusal_cause);
-        let credential = match decoded {
-            Some(JoinResponse::Credential(credential)) => Some(credential),
-            // A member of an older version sends no credential, but the handshake has authenticated
-            // its key.
-            Some(JoinResponse::Refused(_)) => None,
-            Some(JoinResponse::Later(why)) if cause == Some(RefusalCause::NotInTopologyFile) => {
+        let credential = match decode(&response.answer) {
+            Some(JoinResponse::Credential(credential)) => credential,
+            Some(JoinResponse::Later(why)) if why == NOT_IN_TOPOLOGY_FILE => {
                 let peer = response.by.node;
                 if self.is_isolated(cx) && self.introductions.refused_by.insert(peer) {
                     tracing::warn!(node = cx.config.node, "member {peer} refuses the link: {why}");
@@ -308,14 +300,14 @@ impl PeerAccess {
             _ => return,
         };
 
-        let Some(peer) = self.admit(cx, response.by.node, response.key, credential.as_ref()) else {
+        let Some(peer) = self.admit(cx, response.by.node, response.key, &credential) else {
             return;
         };
 
         // A credential shows that the peer has admitted this member, which may not last until the
         // next dial is due.
         let epoch = epoch_of(cx.raft.configuration());
-        if credential.is_some_and(|credential| epoch.is_compatible_with(Epoch(credential.epoch))) {
+        if epoch.is_compatible_with(Epoch(credential.epoch)) {
             cx.transport.redial(peer.node);
         }
 
@@ -335,7 +327,7 @@ impl PeerAccess {
         cx: &Context,
         node: NodeId,
         key: Option<PublicKey>,
-        credential: Option<&Credential>,
+        credential: &Credential,
     ) -> Option<Peer> {
         let peers = self.allowed_peers(cx);
         let is_same = |peer: &&Peer| peer.node == node && (key.is_none() || peer.key == key);
@@ -353,12 +345,11 @@ impl PeerAccess {
         let epoch = epoch_of(cx.raft.configuration());
         // Refuse a node from another epoch, that is, from a separately formed, restored or
         // recovered cluster.
-        if credential.is_some_and(|credential| !epoch.is_compatible_with(Epoch(credential.epoch))) {
+        if !epoch.is_compatible_with(Epoch(credential.epoch)) {
             return None;
         }
 
-        let endorsed_member =
-            credential.and_then(|presented| self.endorsed_member(cx, node, key, presented, &peers));
+        let endorsed_member = self.endorsed_member(cx, node, key, credential, &peers);
         let (member, proof) = match endorsed_member {
             Some(member) => (member, "its credential"),
             None => {
@@ -425,22 +416,21 @@ impl PeerAccess {
     ///
     /// - The node's key matches the file, and is not retired. Files often still list removed
     ///   members, so the keys of removed members are recorded as retired.
-    /// - The node's credential, if any, names a newer configuration than this member knows.
+    /// - The node's credential names a newer configuration than this member knows.
     /// - This member has had no leader for a long time, and is not connected to the node.
     fn member_from_topology_file(
         &self,
         cx: &Context,
         node: NodeId,
         key: Option<PublicKey>,
-        credential: Option<&Credential>,
+        credential: &Credential,
     ) -> Option<Member> {
         bug!(TopologyFileIgnored => return None);
         let member = cx.config.topology.member(node.0)?;
         let retired = &self.endorsements.record.retired;
         // Insecure links have no keys, so there is no key to check.
         let is_trusted = key.is_none_or(|key| member.key == Some(key) && !retired.contains(&key.0));
-        let is_ahead =
-            credential.is_none_or(|presented| presented.index > self.committed_index().0);
+        let is_ahead = credential.index > self.committed_index().0;
         let is_needed = self.is_isolated(cx) && !cx.connected_nodes().contains(&node);
         (is_trusted && is_ahead && is_needed).then(|| member.clone())
     }

@@ -1,22 +1,24 @@
-//! The first use of a feature while members are absent or outdated.
+//! The first use of a feature while members are absent, and the refusal of old releases.
 
 use super::*;
 use crate::Node;
 use crate::cluster::members::{Change, Promotion};
 use crate::handle::ProposeOptions;
-use crate::handle::join::server::check_build;
 use crate::health::diagnosis::Problem;
 use crate::health::error_cause::ErrorCause;
-use crate::messages::join_protocol::JoinResponse;
 use crate::testing::{Cluster, Medium, wait_for_status, wait_until};
-use holm_store::store::{Store, Transaction};
+use holm_store::store::Store;
 use tokio::time::sleep;
 
-/// Restarts a member as a build whose newest extension is `extension`.
-async fn downgrade(cluster: &Cluster<Store>, id: u64, extension: Extension) -> Node<Store> {
+const CURRENT: u8 = Capabilities::CURRENT.protocol;
+/// The protocol level of 0.1.4.
+const TOO_OLD: u8 = 3;
+
+/// Restarts a member as a build with this `protocol` level.
+async fn restart_as(cluster: &Cluster<Store>, id: u64, protocol: u8) -> Node<Store> {
     cluster.stop([id]).await;
     let mut builder = cluster.builder(id);
-    builder.options.driver_options.capabilities = Capability::Extension(extension).into();
+    builder.options.driver_options.capabilities.protocol = protocol;
     builder.open(Store::default()).await.unwrap()
 }
 
@@ -35,8 +37,10 @@ async fn change(node: &Node<Store>) -> Result<(), Error> {
     node.change_keys(&<_>::default(), ProposeOptions::default()).await.map(drop)
 }
 
-async fn batch(node: &Node<Store>) -> Result<(), Error> {
-    node.propose_batch([]).await.map(drop)
+/// Asks whether the cluster may use a feature that it has not used yet.
+async fn first_use(node: &Node<Store>) -> Result<(), Error> {
+    let deadline = node.handle.proposal_deadline(None);
+    node.handle.require(Capability::Protocol(CURRENT), &deadline).await.map(drop)
 }
 
 /// Waits until `node` reports `cause` for member 3.
@@ -46,20 +50,11 @@ async fn wait_for_cause(node: &Node<Store>, cause: Option<ErrorCause>) {
 
 #[tokio::test(start_paused = true)]
 async fn first_use_works_while_leader_is_down() {
-    let mut deletion = Transaction::default();
-    deletion.delete_prefixes.insert("a".into());
-    for case in 0..6 {
-        let cluster = Cluster::new(3);
-        let cluster = start(if case < 3 { cluster } else { cluster.with_witness(3) }).await;
+    for cluster in [Cluster::new(3), Cluster::new(3).with_witness(3)] {
+        let cluster = start(cluster).await;
         let [leader, follower, _] = cluster.leader_and_followers().await;
-        let node = &cluster[follower];
-        assert_eq!(node.handle.system.in_use(), Capabilities::default());
         cluster.kill(leader);
-        match case % 3 {
-            0 => change(node).await.unwrap(),
-            1 => batch(node).await.unwrap(),
-            _ => drop(node.transact(&deletion, None, ProposeOptions::default()).await.unwrap()),
-        }
+        assert_eq!(first_use(&cluster[follower]).await, Ok(()));
     }
 }
 
@@ -71,7 +66,7 @@ async fn confirmation_survives_restarts_and_reaches_new_member() {
     cluster.open(2).await;
     let (new, votes) = (cluster.open_new(4, Medium::Simulated).await, Promotion::WhenPromoted);
     cluster[1].change_members(Change::Add { new, votes }, None).await.unwrap();
-    assert_eq!(batch(&cluster[4]).await, Ok(()));
+    assert_eq!(first_use(&cluster[4]).await, Ok(()));
 }
 
 #[tokio::test(start_paused = true)]
@@ -81,7 +76,7 @@ async fn unstarted_replacement_is_unconfirmed_but_blocks_nothing() {
     let new = cluster.open_new(3, Medium::Simulated).await;
     cluster.kill(3);
     cluster[1].change_members(Change::Replace { new }, None).await.unwrap();
-    assert_eq!(batch(&cluster[1]).await, Ok(()));
+    assert_eq!(first_use(&cluster[1]).await, Ok(()));
 
     let survey = cluster[1].handle.survey().await.unwrap();
     assert_eq!(survey.members[2].capabilities, <_>::default());
@@ -91,70 +86,78 @@ async fn unstarted_replacement_is_unconfirmed_but_blocks_nothing() {
 async fn latest_confirmation_wins() {
     let mut cluster = start(Cluster::new(3)).await;
     // Member 1 misses a downgrade of member 3, and then its upgrade.
-    for (extension, expected) in
-        [(Extension::Couriers, Err(Error::OldMember { node: 3 })), (Extension::NEWEST, Ok(()))]
-    {
+    for (protocol, expected) in [(TOO_OLD, Err(Error::OldMember { node: 3 })), (CURRENT, Ok(()))] {
         cluster.stop([1]).await;
-        let third = downgrade(&cluster, 3, extension).await;
+        let third = restart_as(&cluster, 3, protocol).await;
         settle().await;
         third.shutdown().await;
-        assert_eq!(batch(&cluster.open(1).await).await, expected);
+        assert_eq!(first_use(&cluster.open(1).await).await, expected);
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn downgraded_member_gets_no_data_until_upgraded() {
-    for (is_learner, is_compacted) in [(false, false), (false, true), (true, false)] {
-        let mut cluster = start(Cluster::new(3)).await;
-        if is_learner {
+async fn old_release_gets_no_data_until_upgraded() {
+    for case in ["voter", "compacted", "learner", "witness"] {
+        let cluster = Cluster::new(3);
+        let cluster = if case == "witness" { cluster.with_witness(3) } else { cluster };
+        let mut cluster = start(cluster).await;
+        if case == "learner" {
             cluster[1].change_members(Change::Demote { node: 3 }, None).await.unwrap();
         }
         cluster.stop([3]).await;
         change(&cluster[1]).await.unwrap();
         let leader = cluster[cluster.leader().await].clone();
-        if is_compacted {
+        if case == "compacted" {
             leader.snapshot().await.unwrap();
         }
-        let old = downgrade(&cluster, 3, Extension::None).await;
-        let last = old.status_now().last;
+
+        let old = restart_as(&cluster, 3, TOO_OLD).await;
+        let mut last = old.status_now().last;
         wait_for_cause(&leader, Some(ErrorCause::Outdated)).await;
         settle().await;
-        assert_eq!((old.status_now().last, old.status_now().leader), (last, None));
+        // A witness gets no commands, so its entries don't wait for a confirmation.
+        if case == "witness" {
+            last = old.status_now().last;
+        }
+        change(&leader).await.unwrap();
+        settle().await;
+        assert_eq!((old.status_now().last, old.status_now().leader), (last, None), "{case}");
+
+        // The saved confirmations still have the old level.
         old.shutdown().await;
-        change(&cluster.open(3).await).await.unwrap();
+        let upgraded = cluster.open(3).await;
+        wait_for_status(&upgraded, |status| status.last == leader.status_now().last).await;
         wait_for_cause(&leader, None).await;
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn automatic_upgrade_waits_for_all_members() {
-    let mut cluster = start(Cluster::new(3)).await;
-    let old = downgrade(&cluster, 3, Extension::Couriers).await;
+async fn leader_of_old_release_gets_no_proposal() {
+    let mut cluster = start(Cluster::new(2)).await;
+    cluster[1].change_members(Change::Demote { node: 2 }, None).await.unwrap();
     settle().await;
-    change(&cluster[1]).await.unwrap();
     cluster.stop([2]).await;
-    old.shutdown().await;
-    cluster.open(3).await;
+    let old = restart_as(&cluster, 1, TOO_OLD).await;
+    change(&old).await.unwrap();
     settle().await;
-    assert_eq!(cluster[1].handle.system.extension(), Extension::Changes as u8);
-    cluster.open(2).await;
-    wait_until(async || cluster[1].handle.system.extension() == Extension::AUTOMATIC as u8).await;
+    let last = old.status_now().last;
+
+    let error = change(&cluster.open(2).await).await.unwrap_err();
+    assert_eq!(error.outcome(), crate::cluster::error::Outcome::NoEffect, "{error}");
+    assert_eq!(old.status_now().last, last);
 }
 
 #[tokio::test(start_paused = true)]
-async fn first_use_blocks_old_binaries_from_joining() {
-    for is_batch in [false, true] {
-        let node = &Cluster::<Store>::start(1).await.take(1);
-        let check = |extension: Extension| check_build(&node.handle, extension as u8, None);
-        assert_eq!(check(Extension::Couriers).await, Ok(()));
-        if is_batch { batch(node).await } else { change(node).await }.unwrap();
-        let refusal = check(Extension::Couriers).await;
-        assert!(matches!(refusal, Err(JoinResponse::Refused(why)) if why.contains("too old")));
-        assert_eq!(check(Extension::Checkpoints).await, Ok(()));
-        let snapshot = postcard::to_stdvec(&node.handle.system.freeze()).unwrap();
-        assert_eq!(snapshot == [1, 6, 0], is_batch);
-        assert_eq!(postcard::from_bytes(&snapshot), Ok(node.handle.system.freeze()));
-    }
+async fn first_batch_needs_no_confirmation_of_absent_voter() {
+    let cluster = Cluster::<Store>::start(3).await;
+    let old = restart_as(&cluster, 3, TOO_OLD).await;
+    wait_for_cause(&cluster[1], Some(ErrorCause::Outdated)).await;
+    old.shutdown().await;
+    let node = &cluster[1];
+    node.propose_batch([]).await.unwrap();
+
+    // The flag is a part of each snapshot, and so of the hash that members compare.
+    assert_eq!(postcard::to_stdvec(&node.handle.system.freeze()).unwrap(), [1, 6, 0]);
 }
 
 #[tokio::test(start_paused = true)]
@@ -166,10 +169,10 @@ async fn staged_restore_names_member_that_is_too_old() {
     let staged = cluster.builder(1).open(Store::default()).await.unwrap();
 
     let mut builder = cluster.builder(2).form_if_new(false);
-    builder.options.driver_options.capabilities = Capability::RefusesVoters.into();
+    builder.options.driver_options.capabilities.protocol = TOO_OLD;
     let _old = builder.open(Store::default()).await.unwrap();
 
     let names_version =
-        |problem: &Problem| problem.node == Some(2) && problem.hint.contains("0.1.4");
+        |problem: &Problem| problem.node == Some(2) && problem.hint.contains("0.1.6 first");
     wait_until(async || staged.diagnose().await.problems.iter().any(names_version)).await;
 }

@@ -59,7 +59,7 @@ struct Survey {
     secured: Option<u64>,
     /// A connected member that sent no status.
     unresponsive: Option<u64>,
-    /// Whether a member is too old to report its rules, or serves no HTTP API yet.
+    /// Whether a member serves no HTTP API yet.
     has_unknown_rules: bool,
     disconnected: Vec<u64>,
 }

@@ -4,17 +4,15 @@ use super::{MARKER, WITNESS, files, find, has_key, key, open_log, two_sites, wri
 use crate::cluster::member_info::{MemberInfo, epoch_of};
 use crate::cluster::members::{Attempt, Change, LeaderRequest};
 use crate::cluster::topology::Member;
-use crate::compat::join_requests::OTHER_VERSION;
 use crate::driver::non_member_identity;
 use crate::handle::join::{JoinTicket, join};
-use crate::health::status::Status;
 use crate::messages::control::{Call, CallNumber, ControlMessage, RepairOffer, RpcResponse};
 use crate::messages::endorsement::{Chain, Credential, Party};
-use crate::messages::join_protocol::{JoinRequest, JoinResponse, decode, encode};
+use crate::messages::join_protocol::{JoinRequest, JoinResponse, OTHER_VERSION, decode, encode};
 use crate::storage::links::{peers_from_file, transport_config};
 use crate::testing::{Cluster, Medium, TIMEOUT, key_pair, wait_for_status, wait_until};
 use crate::{Node, Role};
-use bytes::Bytes;
+use bytes::{Buf, Bytes};
 use holm_raft_core::{
     self as raft, Ballot, Body, Boot, Configuration, Entry, EntryId, Incarnation, Index, MemberId,
     Message, NodeId, RequestNumber, Term,
@@ -102,14 +100,10 @@ impl Script {
                 match ControlMessage::decode(note).unwrap() {
                     ready @ ControlMessage::Ready(_) => self.send_control(from.node, &ready),
                     ControlMessage::Members(_, members) => record.configuration = members,
-                    // Like version 0.1.2, pass the rollback check with a status.
-                    ControlMessage::Call(number, Call::Status) => {
-                        let mut status =
-                            Status { term: u64::MAX, last: u64::MAX, ..Status::default() };
-                        status.incarnation.0 = ME.incarnation.0;
-                        let response =
-                            RpcResponse::Service(Ok(postcard::to_stdvec(&status).unwrap().into()));
-                        self.send_control(from.node, &ControlMessage::Response(number, response));
+                    ControlMessage::Report(epoch, report) => {
+                        if let Some(response) = pass_rollback_check(&report) {
+                            self.send_control(from.node, &ControlMessage::Report(epoch, response));
+                        }
                     }
                     ControlMessage::Response(number, RpcResponse::Service(Ok(bytes)))
                         if number == CallNumber::default() =>
@@ -167,6 +161,21 @@ impl Record {
     }
 }
 
+/// If `report` requests a response, returns one whose log is ahead of every bound.
+fn pass_rollback_check(mut report: &[u8]) -> Option<Bytes> {
+    const REQUEST: u64 = 1;
+    const RESPONSE: u64 = 2;
+    const FAR: u64 = 1 << 40;
+
+    let [version, kind, _sender, boot, round] = std::array::from_fn(|_| report.get_u64_le());
+    let header = [version, RESPONSE, ME.incarnation.0, boot, round, 0];
+    let position = [FAR, FAR, FAR, 0, FAR, FAR];
+
+    // The response has no committed entry, no bounds and no history.
+    let numbers = header.into_iter().chain(position).chain([0; 4]);
+    (kind == REQUEST).then(|| numbers.flat_map(u64::to_le_bytes).collect())
+}
+
 async fn start(sites: &mut Cluster<Store>) -> (Arc<Script>, Node<Store>, Node<Store>) {
     (Script::start(sites).await, sites.open(1).await, sites.open(2).await)
 }
@@ -177,8 +186,6 @@ fn member_id(node: &Node<Store>) -> MemberId {
 
 #[tokio::test(start_paused = true)]
 async fn join_hides_ticket_from_witness() {
-    const REFUSAL_0_1_2: &str =
-        "the contacted member is the witness, which must not be sent tickets";
     let mut sites = two_sites();
     let (script, north, _south) = start(&mut sites).await;
     let mut requests = script.transport.accept_non_member_requests();
@@ -186,18 +193,15 @@ async fn join_hides_ticket_from_witness() {
     sites.add_machine(9, Medium::Memory).address = None;
     let old_ticket: JoinTicket = "local/9/60rk-4csm-6mv3-ee1s-c5h6-6s35-cst9".parse().unwrap();
     let new_ticket = north.invite(Some(9), TIMEOUT).await.unwrap();
-    // With `OTHER_VERSION`, the witness is indistinguishable from an old data member.
-    let mut revealed = Vec::new();
-    for (ticket, refusal) in
-        [(&old_ticket, REFUSAL_0_1_2), (&new_ticket, OTHER_VERSION), (&old_ticket, OTHER_VERSION)]
-    {
+
+    // The witness poses as a member that knows only plaintext tickets.
+    for ticket in [&old_ticket, &new_ticket] {
         let (mut config, env, mut received) = (sites.config(9), sites.env(9), vec![]);
         let respond = async {
             while let Some(request) = requests.recv().await {
                 received.extend_from_slice(&request.question);
-                // Version 0.1.2 decodes the first four kinds of request.
-                let why = if request.question[1] < 4 { refusal } else { OTHER_VERSION };
-                let _ = request.reply.send(encode(&JoinResponse::Refused(why.into())).into());
+                let refusal = JoinResponse::Refused(OTHER_VERSION.into());
+                let _ = request.reply.send(encode(&refusal).into());
             }
         };
         tokio::select! {
@@ -207,9 +211,9 @@ async fn join_hides_ticket_from_witness() {
             }
             () = respond => unreachable!("the transport is running"),
         }
-        revealed.push(find(&received, &ticket.reveal()["local/9/".len()..]).is_some());
+        assert!(!received.is_empty());
+        assert_eq!(find(&received, &ticket.reveal()["local/9/".len()..]), None);
     }
-    assert_eq!(revealed, [false, false, true]);
 }
 
 #[tokio::test(start_paused = true)]

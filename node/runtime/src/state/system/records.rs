@@ -1,6 +1,5 @@
-//! The encoding of records, the write-once values that make HTTP requests idempotent. A new system
-//! command would stop the members of 0.1.0, so a record is stored as a ticket whose name is the
-//! hash of no secret, and which therefore can't be consumed.
+//! Records, the write-once values that make HTTP requests idempotent. A record is stored as a
+//! ticket whose name is the hash of no secret, and which therefore can't be consumed.
 
 use crate::state::system::tickets::{self, TicketHash};
 use crate::state::system::{Command, Reply, State};
@@ -11,7 +10,7 @@ const PURPOSE: &[u8] = b"holm: notes";
 /// The purpose of the records that reserve a member's id for an invitation.
 pub(crate) const RESERVATION_PURPOSE: &str = "holm: invited";
 
-/// Whether a ticket with this purpose is a record, which nobody can consume.
+/// Whether a ticket with this purpose is a record, which can't be consumed.
 pub(crate) fn is_record(purpose: &[u8]) -> bool {
     purpose == PURPOSE || purpose == RESERVATION_PURPOSE.as_bytes()
 }
@@ -37,7 +36,6 @@ impl RecordKey {
 
     /// Returns the command that stores `value` for `ttl` ms. `now` estimates the log time.
     pub(crate) fn put_if_absent(self, value: &[u8], now: u64, ttl: u64) -> Command {
-        // A new kind of command would stop old members, so store a ticket that nobody can consume.
         Command::Ticket(tickets::Command::Issue {
             name: self.0,
             purpose: PURPOSE.to_vec(),
