@@ -9,7 +9,7 @@ use crate::node_sim::context::conditions::setting;
 use crate::node_sim::context::findings::{count_event, may_be_corrupt, report};
 use holm_raft_core::{Index, StatusSummary, limit, probe};
 use holm_wal::{Error, Options, SimDisk, Snapshots, Wal};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 const NAME: &str = "a power cut would lose nothing";
 
@@ -22,6 +22,8 @@ const SHORT_RUN_CALLS_PER_CHECK: u64 = 17;
 struct Disks {
     /// The highest index that was both committed and durable on each member's current disk.
     durable: BTreeMap<u64, u64>,
+    /// The members whose current disk has lost a file by a fault, and so can't be opened.
+    incomplete: BTreeSet<u64>,
     calls: u64,
 }
 
@@ -37,7 +39,15 @@ pub(crate) fn record_iteration(member: u64, status: &StatusSummary) {
 
 /// Forgets the entries of a member whose disk was replaced or reverted.
 pub(crate) fn forget(member: u64) {
-    Disks::with(|disks| disks.durable.remove(&member));
+    Disks::with(|disks| {
+        disks.durable.remove(&member);
+        disks.incomplete.remove(&member);
+    });
+}
+
+/// Records that a fault has deleted a member's file. Checks resume with the member's next disk.
+pub(crate) fn record_lost_file(member: u64) {
+    Disks::with(|disks| disks.incomplete.insert(member));
 }
 
 /// Checks the disk of a member before some of its calls.
@@ -50,7 +60,8 @@ pub(crate) fn on_disk_call(member: u64, disk: &SimDisk) {
     });
 
     let durable = Disks::with(|disks| disks.durable.get(&member).copied().unwrap_or(0));
-    if !calls.is_multiple_of(period) || durable == 0 || may_be_corrupt() {
+    let is_incomplete = Disks::with(|disks| disks.incomplete.contains(&member));
+    if !calls.is_multiple_of(period) || durable == 0 || is_incomplete || may_be_corrupt() {
         return;
     }
 

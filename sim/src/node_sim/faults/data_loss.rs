@@ -8,6 +8,7 @@ use crate::common::corruption::{corrupt_newest_segment, older_files};
 use crate::common::excuse::Excuse;
 use crate::common::schedule::Mode;
 use crate::common::schedule::deviation;
+use crate::node_sim::checkers::power_cuts;
 use crate::node_sim::context::cluster::{is_redundant, sync_count};
 use crate::node_sim::context::findings::{count_event, now, report};
 use crate::node_sim::context::{configurations, wait_until};
@@ -151,6 +152,7 @@ impl Nemesis {
         planned.record_begin();
         let newest = member.file_names().into_iter().rfind(|name| name.starts_with("segment-"));
         member.disk().lose(&newest.expect("a formed member has a log"));
+        power_cuts::record_lost_file(member.node);
 
         wait_until(DISK_TIMEOUT, POLL_INTERVAL, || !member.is_up()).await;
         self.record_before_stop(member);
