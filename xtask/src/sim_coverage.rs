@@ -38,8 +38,8 @@ const EXCLUDED: &[&str] = &[
     "wal/src/disk/sim",
     "node/runtime/src/state/replica/harness",
 ];
-/// The files of each crate that hold mutations and the aliases of released names.
-const EXCLUDED_FILES: [&str; 2] = ["/mutation.rs", "/compat.rs"];
+/// The file of each crate that holds its mutations.
+const MUTATIONS_FILE: &str = "/mutation.rs";
 
 /// Instruments only this workspace, so that the dependencies are shared with `cargo sim`.
 const WRAPPER: &str = "#!/bin/sh\nexec \"$@\" -C instrument-coverage\n";
@@ -120,7 +120,7 @@ fn parse(lcov: &str, root: &Path) -> BTreeMap<String, Lines> {
         let name = path.strip_prefix(root).ok()?.to_str()?.to_owned();
         let is_measured = CRATES.iter().any(|prefix| name.starts_with(prefix))
             && !EXCLUDED.iter().any(|prefix| name.starts_with(prefix))
-            && !EXCLUDED_FILES.iter().any(|suffix| name.ends_with(suffix));
+            && !name.ends_with(MUTATIONS_FILE);
 
         let line = |line: &str| {
             let (number, count) = line.strip_prefix("DA:")?.split_once(',')?;
@@ -180,7 +180,8 @@ mod tests {
     fn report_counts_only_measured_lines() {
         let record =
             |path| format!("SF:/r/{path}\nDA:1,7\nDA:2,0\nDA:3,0\nDA:5,0\nend_of_record\n");
-        let paths = ["wal/src/log.rs", "wal/src/disk/real.rs", "wal/src/compat.rs", "sim/src/a.rs"];
+        let paths =
+            ["wal/src/log.rs", "wal/src/disk/real.rs", "wal/src/mutation.rs", "sim/src/a.rs"];
         let (table, missed) = report(&parse(&paths.map(record).concat(), Path::new("/r")));
         assert_eq!(missed, "wal/src/log.rs: 3 of 4: 2-3 5-5\n");
         assert!(table.ends_with("       4         1  25.0 %\n"), "{table}");

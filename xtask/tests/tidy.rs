@@ -65,6 +65,9 @@ const LAYERS: [(&str, &str); 4] = [
     ),
 ];
 
+/// The layer of the items that a crate re-exports from other crates.
+const OTHER_CRATE: &str = "another crate";
+
 fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap().to_owned()
 }
@@ -195,8 +198,7 @@ fn crate_dependencies_follow_layers() {
 #[test]
 fn modules_import_only_lower_layers() {
     for (directory, layers) in LAYERS {
-        // Any layer re-exports the aliases of its own items from `compat`.
-        check_layers(directory, "lib bin compat", layers, |name| name == "compat");
+        check_layers(directory, "lib bin", layers, |name| name == OTHER_CRATE);
     }
 }
 
@@ -279,7 +281,7 @@ fn exported<'a>(lib: &'a str, layers: &[&str]) -> BTreeMap<&'a str, &'a str> {
     });
     // The items of other crates are available to every layer.
     names
-        .map(|(name, layer)| (name, if layers.contains(&layer) { layer } else { "compat" }))
+        .map(|(name, layer)| (name, if layers.contains(&layer) { layer } else { OTHER_CRATE }))
         .collect()
 }
 

@@ -7,7 +7,6 @@ use crate::vocabulary::{
 };
 #[cfg(doc)]
 use crate::{Output, Raft, SnapshotMeta, Stored};
-use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use bytes::Bytes;

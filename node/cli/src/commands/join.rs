@@ -45,9 +45,9 @@ The settings auth = \"off\" and tls = \"off\" are never copied, and a witness ge
 The new member has no authentication only if no connected data member has any. The command names the
 disconnected members, which it can't check.
 
-A member that serves no HTTP API, or is older than 0.1.4, reports no rules. Unless another member
-has authentication, the command then copies nothing, and warns. A compromised witness can pose as an
-older member, so always heed that warning.";
+A member that serves no HTTP API reports no rules. Unless another member has authentication, the
+command then copies nothing, and warns. A compromised witness can pose as such a member, so always
+heed that warning.";
 
 const TOPOLOGY_REMINDER: &str = "Run `holm topology --update FILE` on the other members' topology files, \
     because a restore takes its members from them.\n";
