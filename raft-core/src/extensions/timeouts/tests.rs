@@ -109,6 +109,30 @@ fn unanswered_election_doubles_timeout() {
 }
 
 #[test]
+fn refused_election_doubles_timeout_only_if_far_voter_is_late() {
+    for (round_trip, expected_ticks) in [(0, 15), (400, 30)] {
+        let mut cluster = Cluster::new(5, &[], 0, 0);
+        cluster.round_trips.insert(5, round_trip);
+        cluster.is_lost = |message| matches!(message.body, Body::Voted(_));
+        let candidate = |cluster: &Cluster| {
+            (1..5).find(|node| cluster.members[node].raft.status_summary().role == "candidate")
+        };
+        cluster.run_until(|cluster| candidate(cluster).is_some());
+
+        let node = candidate(&cluster).unwrap();
+        let raft = cluster.raft(node);
+        let (term, body) = (raft.status_summary().term, Body::Voted(Ballot::Refused));
+        raft.step(Input::Message(Message { from: id(node % 4 + 1), to: id(node), term, body }));
+
+        // Without the others, only its timeout ends the election.
+        cluster.is_lost = |_| true;
+        cluster.run_until(|cluster| candidate(cluster) != Some(node));
+        cluster.run(10);
+        assert_eq!(cluster.raft(node).effective_election_ticks(), expected_ticks);
+    }
+}
+
+#[test]
 fn long_link_does_not_extend_lease() {
     let mut cluster = Cluster::led(3, &[], 600);
     let (number, now) = (RequestNumber(1), cluster.now);
