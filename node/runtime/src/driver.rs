@@ -255,8 +255,10 @@ impl Driver {
             return Ok(());
         }
 
-        // A peer that runs another state machine must not take part in this log.
-        if !self.machine.identity.admits(&self.cx, message.from) {
+        // A peer with another state machine or an old release must not take part in this log.
+        if !self.machine.identity.admits(&self.cx, message.from)
+            || self.cx.capabilities.is_too_old(message.from.node)
+        {
             return Ok(());
         }
 

@@ -132,7 +132,7 @@ async fn old_release_gets_no_data_until_upgraded() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn leader_of_old_release_gets_no_proposal() {
+async fn leader_of_old_release_is_not_followed() {
     let mut cluster = start(Cluster::new(2)).await;
     cluster[1].change_members(Change::Demote { node: 2 }, None).await.unwrap();
     settle().await;
@@ -142,9 +142,10 @@ async fn leader_of_old_release_gets_no_proposal() {
     settle().await;
     let last = old.status_now().last;
 
-    let error = change(&cluster.open(2).await).await.unwrap_err();
+    let learner = cluster.open(2).await;
+    let error = change(&learner).await.unwrap_err();
     assert_eq!(error.outcome(), crate::cluster::error::Outcome::NoEffect, "{error}");
-    assert_eq!(old.status_now().last, last);
+    assert_eq!((old.status_now().last, learner.status_now().leader), (last, None));
 }
 
 #[tokio::test(start_paused = true)]
