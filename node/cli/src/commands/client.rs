@@ -193,7 +193,8 @@ impl<'a> Download<'a> {
     }
 }
 
-pub(super) const NOT_HOLM_ERROR: &str = "the response is not from a Holm member";
+pub(super) const NOT_HOLM_ERROR: &str =
+    "the response is not from a Holm member, or is from a release before 0.1.5";
 
 /// Returns the response if its status is 200 or 202. Otherwise returns an error message built from
 /// the JSON body.
@@ -217,7 +218,13 @@ fn describe(response: &ClientResponse) -> (String, String) {
         _ if response.is_transient() => "check the proxy and the members behind it",
         _ => "check the scheme, port and path of --endpoint",
     };
-    (format!("received {} from a server that is not a Holm member", response.status), hint.into())
+    (
+        format!(
+            "received {} from a server that is not a Holm member, or runs a release before 0.1.5",
+            response.status
+        ),
+        hint.into(),
+    )
 }
 
 /// Returns whether a response settles the outcome of all earlier attempts of a write. That is the

@@ -23,7 +23,6 @@ use crate::handle::read::{Consistency, ReadOptions};
 use crate::handle::writes::tickets::Ticket;
 use crate::handle::{Handle, WeakHandle};
 use crate::health::description::ClusterDescription;
-use crate::health::error_cause::describe_too_old;
 use crate::health::route::Route;
 use crate::messages::control::Call;
 use crate::messages::endorsement::{Credential, Party, shared_secret};
@@ -170,7 +169,8 @@ impl JoinServer {
                 JoinResponse::Refused("this request needs a direct connection".into())
             }
             Some(JoinRequest::Join { .. } | JoinRequest::JoinWithExtension { .. }) => {
-                JoinResponse::Refused(format!("the new member {}", describe_too_old()))
+                let hint = "upgrade it, and join with a new ticket";
+                JoinResponse::Refused(format!("the new member runs a release before 0.1.5; {hint}"))
             }
             Some(JoinRequest::Occupant) => handle_removal_check(node, peer).await,
             Some(JoinRequest::Credential(credential)) => {
