@@ -42,7 +42,7 @@ impl NotText {
     /// The message, without the line.
     pub const PROBLEM: &str = "the text is neither UTF-8 nor UTF-16 with a byte-order mark";
     /// The remedy.
-    pub const HINT: &str = "save the file as UTF-8";
+    pub const HINT: &str = "save the file as UTF-8, with no byte-order mark after its start";
 }
 
 impl fmt::Display for NotText {
@@ -133,8 +133,10 @@ fn decode_chunk(
     let (result, _) =
         decoder.decode_to_string_without_replacement(bytes, text, chunk == Chunk::Last);
 
-    // No text file contains NUL, but binary files and other encodings often decode to it.
-    if let Some(position) = text.find('\0') {
+    // No text file contains NUL, but binary files and other encodings often decode to it. In
+    // concatenated files, an invisible mark would make a parser skip or misread its line.
+    let inner_mark = text.find("\n\u{feff}").map(|line_end| line_end + 1);
+    if let Some(position) = text.find('\0').into_iter().chain(inner_mark).min() {
         text.truncate(position);
         return None;
     }
@@ -178,6 +180,13 @@ mod tests {
                 }
             }
         }
+    }
+
+    #[test]
+    fn mark_of_concatenated_file_is_refused() {
+        let bytes = "\u{feff}a\n\u{feff}b\n".as_bytes();
+        assert_eq!(decode(bytes), Err(NotText { line: 2 }));
+        assert_eq!(stream(bytes, bytes.len()), ("a\n".to_owned(), true));
     }
 
     #[test]

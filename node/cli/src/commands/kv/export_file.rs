@@ -263,7 +263,10 @@ mod tests {
         }
 
         let error = read(b"\n{\"key\":\"caf\xe9\",\"text\":\"\"}").unwrap_err();
-        assert!(error.starts_with("line 2: ") && error.ends_with("as UTF-8"), "{error}");
+        assert!(
+            error.starts_with("line 2: ") && error.contains("save the file as UTF-8"),
+            "{error}"
+        );
     }
 
     #[test]
