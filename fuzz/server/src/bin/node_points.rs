@@ -1,7 +1,7 @@
 //! Rendezvous requests forwarded between members, and clients' routing hints: see
-//! `holm::rendezvous::http::fuzz_points`.
+//! `holm_server::routing::fuzz_points`.
 #![no_main]
 
 libfuzzer_sys::fuzz_target!(|data: &[u8]| {
-    holm::rendezvous::http::fuzz_points(data);
+    holm_server::routing::fuzz_points(data);
 });
