@@ -4,9 +4,11 @@
 mod backup;
 mod cert;
 mod client;
+mod compact;
 mod completions;
 mod courier;
 mod data_dir;
+mod exit;
 mod init;
 mod input;
 mod inspect;
@@ -30,7 +32,6 @@ mod rendezvous;
 mod retained;
 mod serve;
 mod settings;
-mod snapshot;
 mod status;
 mod token;
 mod topology;
@@ -41,41 +42,18 @@ use crate::client::Endpoint;
 use crate::{bench, demo, interrupt};
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 use client::ClientArgs;
+pub(crate) use exit::Failure;
+use exit::{EXIT_FAILED, EXIT_USAGE};
 use holm_runtime::cluster::topology::{MEMBER_PORT, with_port};
 use holm_server::member_thread::{ThreadLayout, shut_down_runtime};
 #[cfg(any(test, feature = "fuzzing"))]
 pub(crate) use kv::export_file::fuzz as fuzz_export;
 pub(crate) use output::print;
 use output::{StdoutWriter, print_error, print_output, print_raw, table_cell};
-use std::fmt::Display;
 use std::future::Future;
 use std::pin::Pin;
 use std::process::ExitCode;
 use tokio::runtime::Runtime;
-
-/// The exit code of a command that failed or was rejected.
-const EXIT_FAILED: u8 = 1;
-/// The exit code for an invalid command line or configuration. clap uses the same code.
-const EXIT_USAGE: u8 = 2;
-
-/// A failed command: the exit code and a one-line error message.
-pub(crate) struct Failure {
-    code: u8,
-    message: String,
-}
-
-impl<E: Display> From<E> for Failure {
-    fn from(error: E) -> Self {
-        Self { code: EXIT_FAILED, message: error.to_string() }
-    }
-}
-
-impl Failure {
-    /// Creates the failure for an invalid command line or configuration (exit code 2).
-    fn usage(error: impl Display) -> Self {
-        Self { code: EXIT_USAGE, message: error.to_string() }
-    }
-}
 
 /// Runs the command line of this process and returns its exit code. `--version` prints `version`
 /// after the name.
@@ -101,7 +79,8 @@ pub fn main(version: &'static str) -> ExitCode {
     };
 
     let is_member = matches!(cli.command, Command::Serve(_));
-    let code = run(cli.command).unwrap_or_else(|Failure { code, message }| {
+    let code = run(cli.command).unwrap_or_else(|failure| {
+        let Failure { code, message } = failure.after_writes();
         print_error(&message);
         ExitCode::from(code)
     });
@@ -166,7 +145,7 @@ fn run(command: Command) -> Result<ExitCode, Failure> {
             block_on(rendezvous::run(&client_args, &action))
         }
         Command::Backup(args) => block_on(backup::backup(&args)),
-        Command::Snapshot(args) => block_on(snapshot::run(args)),
+        Command::Compact(args) => block_on(compact::run(args)),
         Command::Verify(args) => block_on(verify::run(args)),
         Command::Restore(args) => block_on(backup::restore(&args)),
         Command::Recover(args) => block_on(recover::run(&args)),
@@ -180,17 +159,10 @@ fn run(command: Command) -> Result<ExitCode, Failure> {
 }
 
 const AFTER_HELP: &str = "\
-Exit codes:
-  0  success, or `serve` was stopped by a signal
-  1  failed or rejected; the reason is printed to standard error
-  2  invalid command line or configuration, or a data directory of another member or cluster
-  3  `serve` only: the member stopped because its disk failed or its log is unusable
-  4  `serve` only: the member stopped because it was removed from the cluster
-
 On SIGINT, SIGTERM or SIGHUP, every command but `serve` cleans up and then dies of the signal, so
 that Ctrl-C also stops a calling script. Shells report 128 + N for signal N, and process 1 of a
 container exits with that code. As process 1, all commands also stop on SIGQUIT. A signal that was
-ignored at the start, as under nohup, stays ignored.
+ignored at the start, as under nohup, stays ignored. An interrupted write has an unknown outcome.
 
 Flags override environment variables, which override the configuration file. NO_COLOR=1 turns
 colours off.
@@ -204,7 +176,8 @@ Examples:
 
 /// Raft consensus for islands: replicated keys and counters for machines on isolated networks
 #[derive(Parser)]
-#[command(name = "holm", version, disable_help_subcommand = true, after_help = AFTER_HELP)]
+#[command(name = "holm", version, disable_help_subcommand = true)]
+#[command(after_help = format!("{}\n{AFTER_HELP}", exit::help()))]
 struct Cli {
     #[command(subcommand)]
     command: Command,
@@ -303,9 +276,9 @@ enum Command {
     /// Save the state of a running cluster, or an earlier state from a member's log, to a file
     #[command(after_help = backup::BACKUP_EXAMPLES)]
     Backup(backup::BackupArgs),
-    /// Compact the members' logs now, to free disk space
-    #[command(after_help = snapshot::EXAMPLES)]
-    Snapshot(snapshot::SnapshotArgs),
+    /// Discard the members' logs and undo history now, to free disk space
+    #[command(after_help = compact::EXAMPLES)]
+    Compact(compact::CompactArgs),
     /// Check that all members have the same state
     #[command(after_help = verify::EXAMPLES)]
     Verify(verify::VerifyArgs),

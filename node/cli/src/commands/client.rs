@@ -1,6 +1,9 @@
 //! The connection flags ([`ClientArgs`]) and request helpers shared by all commands that call the
 //! HTTP API, and `holm counter`.
 
+mod outcome;
+
+use super::exit::record_write;
 use super::{Consistency, CounterAction, Endpoint, Failure, Output, print, table_cell};
 use crate::client::{
     Access, Client, ClientError, ClientRequest, ClientResponse, ErrorBody, Mode, Retry,
@@ -12,10 +15,10 @@ use holm_raft_core::Backoff;
 use holm_runtime::health::certificate::CertificateStatus;
 use holm_server::client::environment::{DEFAULT_ENDPOINT, read_token};
 use holm_server::http::IDEMPOTENCY_KEY_BYTES_MAX;
-use holm_server::terminal::{align_columns, shell_word};
+use holm_server::terminal::align_columns;
 use holm_server::tls;
 use holm_server::units::parse_timeout;
-use holm_server::web::response::NO_ROUTE_ERROR;
+use outcome::{WriteKey, unknown_outcome_hint};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use std::path::PathBuf;
@@ -139,7 +142,11 @@ pub(super) async fn send_request(
     client_args: &ClientArgs,
     request: &ClientRequest,
 ) -> Result<ClientResponse, Failure> {
-    Ok(check_status(client_args.send(request).await?)?)
+    let response = client_args.send(request).await?;
+    if outcome::is_no(&response) {
+        return check_status(response).map_err(Failure::no);
+    }
+    Ok(check_status(response)?)
 }
 
 /// Starts work on the whole state, waits while the member works, and decodes the JSON response.
@@ -227,35 +234,6 @@ fn describe(response: &ClientResponse) -> (String, String) {
     )
 }
 
-/// Returns whether a response settles the outcome of all earlier attempts of a write. That is the
-/// case if a member has looked up the idempotency key, and not if it rejected the token, say.
-fn is_conclusive(request: &ClientRequest, response: &ClientResponse) -> bool {
-    let is_state_error = match response.status {
-        // These operations are not one log entry, so a refusal applies only to its own attempt.
-        StatusCode::CONFLICT => {
-            !["/v1/members", "/v1/transfer"].iter().any(|path| request.path.starts_with(path))
-        }
-        StatusCode::NOT_FOUND
-        | StatusCode::PRECONDITION_FAILED
-        | StatusCode::UNPROCESSABLE_ENTITY => true,
-        _ => false,
-    };
-    response.status.is_success()
-        || is_state_error && response.problem().is_some_and(|body| body.error != NO_ROUTE_ERROR)
-}
-
-/// Returns the hint for a write that may have taken effect. The CLI sends a write without an
-/// idempotency key only if the write is idempotent by itself.
-fn unknown_outcome_hint(write_key: Option<&WriteKey>) -> String {
-    let repeat = write_key.and_then(|WriteKey { flag, key }| {
-        // Without `=`, a key that starts with a dash would be taken for a flag.
-        let separator = if key.starts_with('-') { '=' } else { ' ' };
-        Some(format!(" with {flag}{separator}{}", shell_word(key)?))
-    });
-    let repeat = repeat.unwrap_or_default();
-    format!("the write may or may not have taken effect: it is safe to repeat the command{repeat}")
-}
-
 /// Trims an idempotency key, and checks that a member would accept it as an HTTP header.
 fn parse_idempotency_key(text: &str) -> Result<String, String> {
     let text = text.trim_matches([' ', '\t']);
@@ -337,12 +315,6 @@ pub(super) struct ClientArgs {
     /// The number of requests with an idempotency key so far.
     #[arg(skip)]
     writes: AtomicUsize,
-}
-
-/// A command's idempotency key, and the flag with which the user can pass it again.
-struct WriteKey {
-    flag: &'static str,
-    key: String,
 }
 
 /// Whether the user has set `--timeout`. The default grows with the size of the request.
@@ -507,9 +479,13 @@ impl ClientArgs {
         write_key: Option<&WriteKey>,
     ) -> Result<ClientResponse, Failure> {
         let index = retry.endpoint_index();
-        // An earlier attempt of a write may have taken effect, even if the last one was refused.
-        let is_unknown = retry.is_outcome_unknown()
-            && !result.as_ref().is_ok_and(|response| is_conclusive(retry.request, response));
+
+        let is_write = retry.changes_data();
+        let is_unknown = is_write && outcome::is_unknown(retry, &result);
+        let is_success = result.as_ref().is_ok_and(|response| response.status.is_success());
+        if is_unknown || is_write && (is_success || retry.is_outcome_unknown()) {
+            record_write();
+        }
 
         let (problem, hint) = match result {
             Ok(response) if !response.is_transient() && !is_unknown => {
@@ -532,8 +508,12 @@ impl ClientArgs {
             }
         };
 
+        if is_unknown {
+            let hint = unknown_outcome_hint(write_key);
+            return Err(Failure::unknown(format!("{problem}; {hint}")));
+        }
+
         let hint = match retry.retry_after() {
-            _ if is_unknown => unknown_outcome_hint(write_key),
             Some(delay) if delay >= self.timeout => {
                 format!("{hint} (Retry-After is {} s: use a longer --timeout)", delay.as_secs())
             }

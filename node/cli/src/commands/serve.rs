@@ -3,6 +3,7 @@
 mod dev;
 
 use super::data_dir::Overridden;
+use super::exit::{EXIT_DISK_FAILED, EXIT_REMOVED};
 use super::{Failure, data_dir, print, with_runtime};
 use crate::interrupt;
 use clap::Args;
@@ -21,11 +22,6 @@ use tokio::sync::oneshot;
 use tracing_subscriber::filter::{LevelFilter, Targets};
 use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::util::SubscriberInitExt;
-
-/// The exit code of a member that stopped because its disk failed.
-const EXIT_DISK_FAILED: u8 = 3;
-/// The exit code of a member that stopped because it was removed from the cluster.
-const EXIT_REMOVED: u8 = 4;
 
 #[cfg(unix)]
 const RELOAD_SIGNAL: Option<i32> = Some(signal_hook::consts::SIGHUP);

@@ -11,6 +11,13 @@ use std::process::ExitCode;
 /// The commands whose arguments may be secrets of any form: a value and a ticket.
 const COMMANDS_WITH_SECRETS: [&str; 2] = ["put", "join"];
 
+const NO_SNAPSHOT_COMMAND: &str = "\
+error: there is no command 'snapshot'
+
+  tip: to save the data to a file, run `holm backup FILE`; `holm restore` reads that file
+  tip: to free disk space by discarding the log and its undo history, run `holm compact`
+";
+
 /// Prints a usage error, or the help or version that clap returns as an error.
 pub(super) fn report(error: Error, arguments: &[OsString]) -> ExitCode {
     if !error.use_stderr() || error.kind() == ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand {
@@ -24,6 +31,11 @@ pub(super) fn report(error: Error, arguments: &[OsString]) -> ExitCode {
 
 /// Formats a usage error without possible secrets and without control characters.
 pub(super) fn render(mut error: Error, arguments: &[OsString]) -> String {
+    // In etcd and Consul, `snapshot` saves the data. Holm's snapshots discard the undo history.
+    if arguments.get(1).is_some_and(|command| command == "snapshot") {
+        return NO_SNAPSHOT_COMMAND.to_owned();
+    }
+
     let text_of = |error: &Error, kind| error.get(kind).map(ToString::to_string);
     let argument = text_of(&error, ContextKind::InvalidArg).unwrap_or_default();
     let hidden = || ContextValue::String("…".to_owned());
@@ -106,6 +118,17 @@ mod tests {
         }
         for value in ["-----BEGIN KEY-----", "-5", "-abc", "---", "--Xy7"] {
             assert!(is_accepted(value, "k"), "{value}");
+        }
+    }
+
+    #[test]
+    fn snapshot_points_to_backup_and_compact() {
+        for arguments in ["", " save file", " --node 2", " --help"] {
+            let message = message(&format!("holm snapshot{arguments}"));
+            assert!(
+                message.contains("holm backup") && message.contains("holm compact"),
+                "{message}"
+            );
         }
     }
 

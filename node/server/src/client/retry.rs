@@ -79,6 +79,11 @@ impl<'a> Retry<'a> {
         self.failover.endpoint_index()
     }
 
+    /// Returns whether the request is a write.
+    pub fn changes_data(&self) -> bool {
+        changes_data(self.request, self.mode)
+    }
+
     /// Returns whether a write may have taken effect in an attempt that got no final response.
     pub const fn is_outcome_unknown(&self) -> bool {
         self.failover.is_outcome_unknown()
@@ -208,10 +213,15 @@ fn classify(
     Failure { is_response: result.is_ok(), error: result, rank, retries, retry_after }
 }
 
+/// Work on the whole state, such as a comparison, changes no data, although it is a `POST`.
+fn changes_data(request: &ClientRequest, mode: Mode) -> bool {
+    request.is_write() && mode != Mode::WholeState
+}
+
 /// Ranks the transient failure of an attempt by how much it tells the user. If all attempts fail,
 /// the failure with the highest rank is reported.
 fn rank(request: &ClientRequest, mode: Mode, result: &Result<ClientResponse, ClientError>) -> Rank {
-    let changes_data = request.is_write() && mode != Mode::WholeState;
+    let changes_data = changes_data(request, mode);
     let response = match result {
         Ok(response) => response,
         Err(error) if changes_data && error.sent == Sent::Perhaps => {

@@ -31,7 +31,7 @@ async fn failed_write_says_if_outcome_unknown() {
         ([Member(504), long_wait], true),
         ([Disconnect, Member(401)], true),
         ([Disconnect, Proxy(404)], true),
-        ([Disconnect, Member(409)], false),
+        ([Disconnect, Member(409)], true),
         ([Member(503), long_wait], false),
         ([Proxy(429), long_wait], false),
         ([Proxy(408), Member(401)], false),

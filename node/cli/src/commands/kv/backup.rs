@@ -27,7 +27,8 @@ pub(super) enum Field {
 pub(super) fn get(file: &Path, key: &str, field: Field) -> Result<(), Failure> {
     let backup = load(file)?;
     let row = backup.state().get(key);
-    let row = row.ok_or_else(|| format!("no such key: the backup has no key `{key}`"))?;
+    let missing = || Failure::no(format!("no such key: the backup has no key `{key}`"));
+    let row = row.ok_or_else(missing)?;
 
     match field {
         Field::Value => print_raw(&row.value),

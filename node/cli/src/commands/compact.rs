@@ -1,4 +1,4 @@
-//! `holm snapshot`: compacts the members' logs, and reports the disk space that was freed.
+//! `holm compact`: compacts the members' logs, and reports the disk space that was freed.
 
 use super::client::{WHOLE_STATE_TIMEOUT, post_whole_state};
 use super::{ClientArgs, Failure, Output, print_output};
@@ -10,11 +10,11 @@ use serde::{Deserialize, Serialize};
 
 pub(super) const EXAMPLES: &str = "\
 Examples:
-  holm snapshot
-  holm snapshot --node 2 --endpoint 10.0.0.1
+  holm compact
+  holm compact --node 2 --endpoint 10.0.0.1
 
-Members also compact by themselves as their logs grow. This command also discards the history that
-`holm backup --at` needs. To save the data to a file, use `holm backup`.
+Members also compact by themselves as their logs grow. Afterwards, `holm backup --at` can't reach an
+earlier state.
 
 Each member takes two snapshots, so that it keeps a fallback. The log keeps only its newest
 segments, and what a snapshot transfer in progress needs. The command exits with 1 if a member is
@@ -22,7 +22,7 @@ down or there is no quorum. A member that was down later catches up from a snaps
 
 #[derive(Args)]
 #[command(mut_arg("timeout", |timeout| timeout.default_value(WHOLE_STATE_TIMEOUT)))]
-pub(super) struct SnapshotArgs {
+pub(super) struct CompactArgs {
     /// Compact only this member [default: all members]
     #[arg(long, value_name = "ID", value_parser = clap::value_parser!(u64).range(1..))]
     node: Option<u64>,
@@ -48,8 +48,8 @@ struct MemberResult {
     error: Option<String>,
 }
 
-/// Runs `holm snapshot`. Fails unless every member has compacted completely.
-pub(super) async fn run(args: SnapshotArgs) -> Result<(), Failure> {
+/// Runs `holm compact`. Fails unless every member has compacted completely.
+pub(super) async fn run(args: CompactArgs) -> Result<(), Failure> {
     let query = args.node.map(|node| format!("?node={node}")).unwrap_or_default();
     let results: Results =
         post_whole_state(&args.client_args, &format!("/v1/snapshot{query}")).await?;
