@@ -19,7 +19,7 @@ mod removal;
 #[cfg(any(test, feature = "sim"))]
 pub(crate) mod sim;
 #[cfg(not(target_family = "wasm"))]
-mod space;
+pub(crate) mod space;
 #[cfg(not(target_family = "wasm"))]
 mod system;
 #[cfg(not(target_family = "wasm"))]

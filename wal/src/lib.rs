@@ -127,6 +127,8 @@ pub use disk::read_only::ReadOnlyDisk;
 pub use disk::real::RealDisk;
 #[cfg(any(test, feature = "sim"))]
 pub use disk::sim::{Faults, Lie, Runner, SimDisk};
+#[cfg(not(target_family = "wasm"))]
+pub use disk::space::sync_directory;
 pub use disk::{Disk, Durability, File, Job, JobCallback, Slice, memory::MemoryDisk};
 pub use error::Error;
 #[cfg(any(test, feature = "fuzzing"))]

@@ -11,7 +11,6 @@ pub mod digest;
 pub mod durable;
 pub mod error;
 pub mod extension;
-pub mod fs;
 pub mod hash;
 pub mod machine;
 pub mod mutation;

@@ -52,7 +52,8 @@ impl RealDisk {
     ///
     /// # Errors
     /// [`Error::Locked`] if this or another process already has the directory open. [`Error::Io`]
-    /// if the directory cannot be created or read.
+    /// if the directory cannot be created or read, or if Windows has it on another file system than
+    /// NTFS.
     pub fn open(path: impl AsRef<Path>) -> Result<Self, Error> {
         Ok(Self {
             directory: Arc::new(Directory::open(path.as_ref())?),

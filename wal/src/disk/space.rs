@@ -94,8 +94,11 @@ pub(super) fn create_directory(
     Ok(())
 }
 
-/// Syncs a directory, which makes its file names durable.
-pub(super) fn sync_directory(path: &Path) -> io::Result<()> {
+/// Syncs a directory, which makes the names of new and renamed files in it durable.
+///
+/// # Errors
+/// If the directory is missing, or the disk fails. A file system without this call is no error.
+pub fn sync_directory(path: &Path) -> io::Result<()> {
     match DirectoryHandle::open(path) {
         Ok(directory) => directory.sync(),
         // A directory that is writable but not readable cannot be synced.

@@ -1,7 +1,7 @@
 //! [`Medium`]: the storage for bundle files, a [`Directory`], a [`DirectoryTree`] or
 //! [`InMemory`].
 
-use holm_state::fs::sync_directory;
+use holm_wal::sync_directory;
 use std::collections::BTreeMap;
 use std::ffi::{OsStr, OsString};
 use std::fs::{self, File};
@@ -126,11 +126,7 @@ impl Medium for Directory {
     fn publish(&mut self, temp_name: &str, name: &str) -> io::Result<()> {
         File::options().write(true).open(self.path(temp_name))?.sync_all()?;
         fs::rename(self.path(temp_name), self.path(name))?;
-        match sync_directory(&self.0) {
-            // Some network file systems cannot sync a directory: fsync(2) returns EINVAL.
-            Err(error) if error.kind() == ErrorKind::InvalidInput => Ok(()),
-            result => result,
-        }
+        sync_directory(&self.0)
     }
 
     fn remove(&mut self, name: &str) -> io::Result<()> {

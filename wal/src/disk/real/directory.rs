@@ -45,6 +45,8 @@ impl Directory {
         let name = path.display().to_string();
         create_directory(path, sync_directory).map_err(Error::io("creating", &name))?;
         let handle = DirectoryHandle::open(path).map_err(Error::io("opening", &name))?;
+        #[cfg(windows)]
+        handle.require_ntfs().map_err(Error::io("opening", &name))?;
 
         Ok(Self {
             _lock: DirectoryLock::acquire(&handle, path)?,

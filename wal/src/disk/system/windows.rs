@@ -6,6 +6,9 @@ use std::io;
 use std::os::windows::fs::{FileExt as _, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
+/// Without this flag, only files can be opened.
+const FILE_FLAG_BACKUP_SEMANTICS: u32 = 0x0200_0000;
+
 /// An open directory. Its absolute path stays valid, because Windows neither renames nor removes a
 /// directory that contains an open file, such as the lock file.
 pub(in crate::disk) struct DirectoryHandle {
@@ -15,9 +18,6 @@ pub(in crate::disk) struct DirectoryHandle {
 
 impl DirectoryHandle {
     pub(in crate::disk) fn open(path: &Path) -> io::Result<Self> {
-        /// Without this flag, only files can be opened.
-        const FILE_FLAG_BACKUP_SEMANTICS: u32 = 0x0200_0000;
-
         let path = syscall(|| std::path::absolute(path))?;
         let mut options = OpenOptions::new();
         options.read(true).custom_flags(FILE_FLAG_BACKUP_SEMANTICS);
@@ -68,10 +68,32 @@ impl DirectoryHandle {
         if is_too_large { Err(io::ErrorKind::StorageFull.into()) } else { Ok(()) }
     }
 
-    /// Does nothing: Windows documents no call that makes file names durable. NTFS writes names to
-    /// its journal after a short delay.
+    /// Makes the file names durable, as MS-FSA 2.1.5.7 specifies for a flush of a directory.
     pub(in crate::disk) fn sync(&self) -> io::Result<()> {
-        Ok(())
+        /// A flush needs a right to write. Ordinary users have this one even in a drive's root.
+        const FILE_ADD_SUBDIRECTORY: u32 = 0x4;
+
+        let mut options = OpenOptions::new();
+        options.access_mode(FILE_ADD_SUBDIRECTORY).custom_flags(FILE_FLAG_BACKUP_SEMANTICS);
+        let writable = syscall(|| options.open(&self.path))?;
+        syscall(|| writable.sync_all())
+    }
+
+    /// Fails unless the directory is on NTFS. Other file systems report success for
+    /// [`sync`](Self::sync), but do nothing.
+    pub(in crate::disk) fn require_ntfs(&self) -> io::Result<()> {
+        let path = syscall(|| fs::canonicalize(&self.path))?;
+        let root = winsafe::GetVolumePathName(&path.to_string_lossy()).map_err(io::Error::other)?;
+
+        let mut name = String::new();
+        winsafe::GetVolumeInformation(Some(&root), None, None, None, None, Some(&mut name))
+            .map_err(io::Error::other)?;
+        if name == "NTFS" {
+            return Ok(());
+        }
+
+        let problem = format!("{name} can lose new files at a power cut; use a volume with NTFS");
+        Err(io::Error::new(io::ErrorKind::Unsupported, problem))
     }
 }
 
