@@ -256,9 +256,7 @@ impl Driver {
         }
 
         // A peer with another state machine or an old release must not take part in this log.
-        if !self.machine.identity.admits(&self.cx, message.from)
-            || self.cx.capabilities.is_too_old(message.from.node)
-        {
+        if !self.machine.identity.admits(&self.cx, message.from) {
             return Ok(());
         }
 
@@ -458,7 +456,8 @@ impl Driver {
     /// Sends a message, a range of entries or a snapshot chunk, as the Raft core has requested.
     fn send_outbound(&mut self, outbound: Outbound) -> Result<(), Stop> {
         // Send nothing that the peer's build may be too old to apply.
-        if !peers::negotiation::allows(&mut self.cx, &outbound) {
+        if !peers::negotiation::allows(&self.cx, &outbound) {
+            self.cx.withhold(&outbound);
             return Ok(());
         }
 

@@ -29,7 +29,7 @@ use capability_table::CapabilityTable;
 use file_queue::FileQueue;
 use holm_raft_core::{
     Announcement, Body, Boot, Configuration, EntryId, Index, Input, MemberId, Message, NodeId,
-    Raft, RequestNumber, bug, quorum,
+    Outbound, Raft, RequestNumber, bug, quorum,
 };
 use holm_transport::{KeyPair, KeyRing, Reachability, Transport};
 use holm_wal::{Job, JobCallback};
@@ -334,16 +334,24 @@ impl Context {
     pub(crate) fn send_message(&mut self, message: Message) {
         trace::sent(&message);
         let to = message.to;
-        let request_number = match message.body {
-            Body::Propose { number, .. } | Body::Read { number, .. } => Some(number),
-            _ => None,
-        };
+        let request = forwarded_request(&message);
 
-        let Err(error) = self.transport.send(message) else { return };
-        tracing::trace!(node = self.config.node, %to, lost = %error, "message lost");
+        if let Err(error) = self.transport.send(message) {
+            tracing::trace!(node = self.config.node, %to, lost = %error, "message lost");
+            self.report_unsent(request);
+        }
+    }
 
-        // The request never left this member, so the caller can safely retry it immediately.
-        if let Some(number) = request_number {
+    /// Drops what the Raft core wants to send, and reports a forwarded proposal or read as unsent.
+    pub(crate) fn withhold(&mut self, outbound: &Outbound) {
+        if let Outbound::Message(message) = outbound {
+            self.report_unsent(forwarded_request(message));
+        }
+    }
+
+    /// A request that never left this member can safely be retried at once.
+    fn report_unsent(&mut self, request: Option<RequestNumber>) {
+        if let Some(number) = request {
             self.raft.step(Input::Unsent { number });
         }
     }
@@ -510,5 +518,13 @@ impl Context {
     pub(crate) fn connected_nodes(&self) -> BTreeSet<NodeId> {
         let peers = self.transport.peers().into_iter();
         peers.filter(|peer| peer.reached != Reachability::Not).map(|peer| peer.node).collect()
+    }
+}
+
+/// Returns the number of the proposal or read that `message` forwards to the leader.
+const fn forwarded_request(message: &Message) -> Option<RequestNumber> {
+    match message.body {
+        Body::Propose { number, .. } | Body::Read { number, .. } => Some(number),
+        _ => None,
     }
 }

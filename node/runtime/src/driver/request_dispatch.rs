@@ -9,7 +9,6 @@ use super::peers::negotiation;
 use super::requests::Requests;
 use super::requests::request::DriverRequest;
 use super::requests::rpc::RpcCaller;
-use crate::cluster::capabilities::Capabilities;
 use crate::cluster::error::Error;
 use crate::config::stop::Stop;
 use crate::messages::control::{Call, CallError};
@@ -151,8 +150,8 @@ impl Driver {
             // Only a data member with the same state machine can supply a copy of the database.
             Call::Fetch(_)
                 if self.peers.access.is_witness(&self.cx, to)
-                    || self.cx.capabilities.other_state_machine(to).is_some()
-                    || self.cx.capabilities.of_peer(to).is_none_or(Capabilities::is_too_old) =>
+                    || self.cx.capabilities.of_peer(to).is_none()
+                    || self.cx.capabilities.is_refused(to) =>
             {
                 Some(Err(CallError::Unreachable))
             }

@@ -93,6 +93,15 @@ impl CapabilityTable {
         self.of_peer(node).is_some_and(Capabilities::is_too_old)
     }
 
+    /// Whether `node` must take no part in this log, because of its release or its state machine.
+    pub(crate) fn is_refused(&self, node: NodeId) -> bool {
+        let Some(connection) = self.connections.get(&node) else { return false };
+        let identity = connection.identity.as_ref();
+
+        connection.confirmed.is_some_and(|(_, peer)| peer.is_too_old())
+            || identity.is_some_and(|identity| !identity.machine.matches(&self.machine))
+    }
+
     pub(crate) fn identity(&self, node: NodeId) -> Option<&Identity> {
         self.connections.get(&node)?.identity.as_ref()
     }

@@ -21,9 +21,8 @@ pub(crate) fn can_store(cx: &Context, peers: &[PeerStatus], id: MemberId) -> boo
 pub(crate) fn is_present(cx: &Context, peers: &[PeerStatus], id: MemberId) -> bool {
     let is_connected =
         peers.iter().any(|peer| peer.member == Some(id) && peer.reached != Reachability::Not);
-    let is_refused = cx.raft.rollbacks().any(|(member, _)| member == id)
-        || cx.capabilities.other_state_machine(id.node).is_some()
-        || cx.capabilities.is_too_old(id.node);
+    let is_refused =
+        cx.raft.rollbacks().any(|(member, _)| member == id) || cx.capabilities.is_refused(id.node);
 
     id == cx.me || (is_connected && !is_refused)
 }

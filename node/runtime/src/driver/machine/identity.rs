@@ -266,16 +266,16 @@ impl IdentityCheck {
     }
 
     /// Whether the Raft core may see a message from `peer`, which retransmits what is dropped. A
-    /// peer with another state machine is refused. Until this member has applied the cluster's log
-    /// (is established), the peer must first have responded to the query that would reveal that.
-    /// A witness has no state machine to compare.
+    /// peer with another state machine or too old a release is refused. Until this member has
+    /// applied the cluster's log (is established), the peer must first have responded to the query
+    /// that would reveal that. A witness has no state machine to compare.
     pub(crate) fn admits(&self, cx: &Context, peer: MemberId) -> bool {
         let is_checked = self.own.is_established
             || cx.capabilities.of_peer(peer.node).is_some()
             || cx.is_witness
             || cx.raft.configuration().is_witness(peer);
         is_checked
-            && cx.capabilities.other_state_machine(peer.node).is_none()
+            && !cx.capabilities.is_refused(peer.node)
             && self.unchecked_memory.as_ref().is_none_or(|state| state.admits(cx, peer.node))
     }
 

@@ -14,7 +14,7 @@ use crate::messages::control::{Call, CallNumber, ControlMessage};
 use crate::messages::maintenance::{decode_capabilities, decode_identity};
 use crate::storage::capabilities;
 use crate::storage::member_files::Update;
-use holm_raft_core::{Body, Input, Message, NodeId, Outbound, bug};
+use holm_raft_core::{Body, Message, NodeId, Outbound, bug};
 use std::sync::atomic::Ordering;
 
 /// The bit in a call number that marks a query. The lower bits are the time at which it was sent,
@@ -56,13 +56,13 @@ impl Negotiation {
 }
 
 /// Returns whether `outbound` may be sent. The core retransmits what is dropped.
-pub(crate) fn allows(cx: &mut Context, outbound: &Outbound) -> bool {
+pub(crate) fn allows(cx: &Context, outbound: &Outbound) -> bool {
     let (to, is_data) = match outbound {
         Outbound::Message(Message { to, body, .. }) => (to, matches!(body, Body::Propose { .. })),
         Outbound::Entries { to, .. } | Outbound::Snapshot { to, .. } => (to, true),
     };
 
-    let is_allowed = match cx.capabilities.of_peer(to.node) {
+    match cx.capabilities.of_peer(to.node) {
         Some(peer) if peer.is_too_old() => false,
         // The witness receives no commands.
         _ if cx.raft.configuration().witness().is_some_and(|it| it.node == to.node) => true,
@@ -75,16 +75,7 @@ pub(crate) fn allows(cx: &mut Context, outbound: &Outbound) -> bool {
             bug!(UnconfirmedPeerGetsData => return true);
             !is_data
         }
-    };
-
-    // A request that never left this member can safely be retried.
-    if !is_allowed
-        && let Outbound::Message(message) = outbound
-        && let Body::Propose { number, .. } | Body::Read { number, .. } = message.body
-    {
-        cx.raft.step(Input::Unsent { number });
     }
-    is_allowed
 }
 
 /// Publishes the newest state version whose session tokens all members can open.
