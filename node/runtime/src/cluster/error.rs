@@ -270,6 +270,8 @@ impl Error {
                 "the outcome is unknown after the timeout",
                 "retry with the same key, or read first",
             ),
+
+            // Retries.
             Self::KeyReused => key_reused(),
             Self::KeyEmpty => ErrorMessage::new("the key is empty", "use 1 to 128 bytes"),
             Self::KeysFull { limit } => ErrorMessage::new(
@@ -288,6 +290,8 @@ impl Error {
                 format!("{limit} is reached"),
                 "wait until some client sessions expire",
             ),
+
+            // Fenced commands.
             Self::ClaimOver => ErrorMessage::new(
                 "the claim is over",
                 "discard any state that depends on it, and claim the key again",
@@ -296,6 +300,8 @@ impl Error {
                 format!("this member is no longer the leader of term {term}"),
                 "stop the leader's work, and wait for `Node::lead` again",
             ),
+
+            // Limits of a request, and of the members' builds.
             Self::TooLarge { what, bytes, limit } => ErrorMessage::new(
                 format!("{what} of {bytes} bytes is over the limit of {limit}"),
                 "send less",
@@ -310,6 +316,8 @@ impl Error {
             Self::NotUpgraded { needed, version, node, type_name } => {
                 not_upgraded(*needed, *version, *node, *type_name)
             }
+
+            // Space, and the state of this member.
             Self::Write(reason) => plain(format!("the backup cannot be written: {reason}")),
             Self::DiskFull => ErrorMessage::new(
                 "this member's disk is full",

@@ -137,15 +137,6 @@ impl Renewal {
 }
 
 impl Edit<'_> {
-    /// Returns the feature level that every member needs for this command. Transactions and
-    /// renewals share their level with courier checkpoints, after which it is named.
-    pub const fn extension(&self) -> Extension {
-        match self {
-            Self::Transaction(_) | Self::Renewal(_) => Extension::Checkpoints,
-            Self::DeleteCounter(_) | Self::DeleteCounters(_) => Extension::CounterDeletion,
-        }
-    }
-
     pub fn encode(&self) -> Vec<u8> {
         encode(self, vec![TAG]).expect("strings and integers are serializable")
     }

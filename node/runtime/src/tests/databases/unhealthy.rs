@@ -104,8 +104,7 @@ async fn failed_export_is_retried_with_backoff() {
     assert!((10..=15).contains(&attempts), "{attempts}");
 
     calls.fail("");
-    tokio::time::sleep(Duration::from_mins(1)).await;
-    assert_eq!(balance(&third).await, 5);
+    wait_until(async || third.read(|bank| bank.balance(1)).await == Ok(5)).await;
 }
 
 /// Only the members without a database have the newest entry, so one of them must lead.
