@@ -15,6 +15,7 @@ pub mod setup;
 pub mod stop;
 pub mod text;
 pub mod time;
+pub mod token;
 pub mod units;
 
 use crate::cluster::topology::{Island, Member, Topology};

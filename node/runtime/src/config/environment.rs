@@ -139,18 +139,20 @@ struct SystemEntropy;
 impl Entropy for SystemEntropy {
     fn draw(&self) -> u64 {
         let mut bytes = [0; 8];
-        fill_random(&mut bytes);
+        fill_random(&mut bytes).expect("the system's random number generator failed");
         u64::from_le_bytes(bytes)
     }
 }
 
+/// Fills at most 256 bytes, which is what one system call guarantees.
 #[cfg(target_os = "linux")]
-fn fill_random(bytes: &mut [u8; 8]) {
-    let filled = rustix::rand::getrandom(&mut bytes[..], rustix::rand::GetRandomFlags::empty());
-    assert_eq!(filled, Ok(8), "the system's random number generator failed");
+pub(super) fn fill_random(bytes: &mut [u8]) -> std::io::Result<()> {
+    let filled = rustix::rand::getrandom(&mut *bytes, rustix::rand::GetRandomFlags::empty())?;
+    assert_eq!(filled, bytes.len(), "the system's random number generator failed");
+    Ok(())
 }
 
 #[cfg(not(target_os = "linux"))]
-fn fill_random(bytes: &mut [u8; 8]) {
-    getrandom::fill(bytes).expect("the system's random number generator failed");
+pub(super) fn fill_random(bytes: &mut [u8]) -> std::io::Result<()> {
+    getrandom::fill(bytes).map_err(std::io::Error::other)
 }

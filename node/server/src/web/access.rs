@@ -9,19 +9,12 @@ mod grant;
 use base16ct::lower as hex;
 pub use grant::{Grant, InvalidGrant, TokenRole};
 use holm_runtime::config::settings::FileToken;
+pub use holm_runtime::config::token::{Token, TokenHash};
 use holm_state::digest;
-use orion::hazardous::hash::blake2::blake2b::Hasher;
 use orion::util::secure_cmp;
 use std::fmt;
 use std::str::FromStr;
-use zeroize::Zeroizing;
 
-/// The prefix of a token.
-const TOKEN_PREFIX: &str = "holm-token-";
-/// The prefix of a token's hash.
-const HASH_PREFIX: &str = "holm-hash-";
-/// The length of a token's random part, in bytes.
-const TOKEN_BYTES: usize = 32;
 /// The maximum length of a token's name, in bytes.
 const NAME_BYTES_MAX: usize = 64;
 /// The maximum number of tokens that a member accepts.
@@ -48,17 +41,6 @@ pub(crate) enum RequiredAccess {
     /// The operation requires a token with at least this role.
     Role(Role),
 }
-
-/// A client's bearer token: `holm-token-` followed by 64 random hexadecimal digits. The text is
-/// zeroed when the token is dropped.
-#[derive(Clone)]
-pub struct Token(Zeroizing<String>);
-
-/// The hash of a token, as stored on members: `holm-hash-` followed by the BLAKE2b-256 of the
-/// token's text in hexadecimal. A token has 256 random bits, so a slow password hash would add no
-/// protection.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct TokenHash([u8; 32]);
 
 /// An entry in a member's list of accepted tokens.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -128,77 +110,6 @@ pub(crate) enum Denied {
     Missing,
     /// The request's token is unknown.
     Unknown,
-}
-
-impl Token {
-    /// Generates a token from the operating system's random number generator.
-    ///
-    /// # Errors
-    /// If the operating system provides no randomness.
-    pub fn generate() -> std::io::Result<Self> {
-        let mut random = Zeroizing::new([0; TOKEN_BYTES]);
-        getrandom::fill(&mut random[..]).map_err(std::io::Error::other)?;
-
-        let digits = Zeroizing::new(hex::encode_string(&random[..]));
-        Ok(Self(Zeroizing::new([TOKEN_PREFIX, &digits].concat())))
-    }
-
-    /// Returns the token's text. Send the text only to members, and store it in a file that no
-    /// other user can read.
-    #[must_use]
-    pub fn reveal(&self) -> &str {
-        &self.0
-    }
-
-    /// Returns the hash to put into the members' configuration.
-    #[must_use]
-    pub fn hash(&self) -> TokenHash {
-        TokenHash::from_token(self.0.as_bytes())
-    }
-}
-
-impl FromStr for Token {
-    type Err = String;
-
-    fn from_str(text: &str) -> Result<Self, String> {
-        // The error omits the text, which may be a mistyped token.
-        if text.strip_prefix(TOKEN_PREFIX).and_then(decode_hex).is_none() {
-            return Err("not a valid token; generate one with `holm token new`".into());
-        }
-        Ok(Self(Zeroizing::new(text.into())))
-    }
-}
-
-impl fmt::Debug for Token {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Token(…)")
-    }
-}
-
-impl TokenHash {
-    fn from_token(token: &[u8]) -> Self {
-        let hash = Hasher::Blake2b256.digest(token).expect("hashing takes any bytes");
-        Self(hash.as_ref().try_into().expect("256 bits"))
-    }
-}
-
-impl FromStr for TokenHash {
-    type Err = String;
-
-    fn from_str(text: &str) -> Result<Self, String> {
-        if text.starts_with(TOKEN_PREFIX) {
-            return Err("this is a token, but only its hash belongs here".into());
-        }
-
-        let bytes = text.strip_prefix(HASH_PREFIX).and_then(decode_hex);
-        bytes.map(Self).ok_or_else(|| "expected a token hash (holm-hash-…)".into())
-    }
-}
-
-impl fmt::Display for TokenHash {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{HASH_PREFIX}{}", hex::encode_string(&self.0))
-    }
 }
 
 impl Tokens {
@@ -289,7 +200,7 @@ impl Tokens {
         // The loop never exits early, so that its duration reveals nothing about the token.
         let mut matching = None;
         for accepted in &self.0 {
-            if secure_cmp(&accepted.hash.0, &hash.0).is_ok() {
+            if secure_cmp(accepted.hash.as_bytes(), hash.as_bytes()).is_ok() {
                 matching = Some(accepted);
             }
         }
@@ -331,11 +242,6 @@ pub(crate) fn parse_bearer(header: &[u8]) -> Option<&[u8]> {
     scheme.eq_ignore_ascii_case(b"Bearer ").then(|| token.trim_ascii())
 }
 
-/// Decodes exactly 64 lowercase hexadecimal digits.
-fn decode_hex(text: &str) -> Option<[u8; 32]> {
-    hex::decode(text, &mut [0; 32]).ok()?.try_into().ok()
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -375,23 +281,6 @@ mod tests {
         let hashed = format!("Bearer {hash}");
         let denied = tokens.grant(Some(hashed.as_bytes()));
         assert_eq!(denied, Err(Denied::Unknown), "a hash is not accepted as a token");
-    }
-
-    #[test]
-    fn token_and_hash_round_trip_and_differ() {
-        let token = Token::generate().expect("entropy");
-        let parsed: Token = token.reveal().parse().expect("its text");
-        assert_eq!((parsed.reveal(), parsed.hash()), (token.reveal(), token.hash()));
-        assert_eq!(token.hash().to_string().parse(), Ok(token.hash()));
-        assert!(
-            token.reveal().parse::<TokenHash>().expect_err("a token").contains("only its hash")
-        );
-        assert!(token.hash().to_string().parse::<Token>().is_err());
-        let truncated = &token.reveal()[..token.reveal().len() - 1];
-        let error = truncated.parse::<Token>().expect_err("cut");
-        assert!(
-            !error.contains(&truncated[20..]) && !format!("{token:?}").contains(&truncated[20..])
-        );
     }
 
     #[test]
