@@ -4,13 +4,14 @@
 mod caller;
 mod errors;
 pub(super) mod format;
+mod strict_json;
 
 pub use caller::Caller;
 
 use super::guard::{Admitted, Buffered, guarded};
 use super::idempotency::IdempotencyKey;
 use super::input::{BodyInput, Query, read_body};
-use super::{App, Context, Gate, assemble_router, cluster, history};
+use super::{App, Context, Gate, assemble_router, cluster, conditions, history};
 use crate::http::headers::{CommonHeaders, Header};
 use crate::web::commands::{COMMANDS_PATH, QUERIES_PATH, SESSIONS_PATH, query_checksum};
 use crate::web::response::{Problem, json_response};
@@ -185,6 +186,9 @@ async fn open_session(app: App, input: Input) -> Result<Response, Problem> {
     let encoding = Encoding::parse(&params)?;
     let history = format::history(&params)?;
     let timeout = params.timeout()?;
+    if !input.body.is_empty() {
+        return Err(Problem::bad_request("this request takes no body", "omit the body"));
+    }
 
     // An unused session is harmless, so the client can retry as it would a read.
     let opened = member::open_session(&app.node, history, timeout).await;
@@ -212,6 +216,7 @@ async fn propose<S: StateMachine>(
     let params = parse_params(&app, &input, COMMAND_PARAMS)?;
     let encoding = Encoding::parse(&params)?;
     let timeout = params.timeout()?;
+    conditions::reject_conditional_headers(&input.headers)?;
     let position = format::session_position(&params)?;
     let key = IdempotencyKey::from_headers(&input.headers)?.map(IdempotencyKey::into_bare);
     if position.is_some() && key.is_some() {

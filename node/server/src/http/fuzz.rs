@@ -26,7 +26,7 @@ const PARAMS: [&str; 20] = [
 ];
 
 /// A recursive command, with a list whose elements take no bytes.
-#[derive(Debug, PartialEq, serde::Deserialize)]
+#[derive(Debug, PartialEq, serde::Serialize, serde::Deserialize)]
 enum Expression {
     Text(String),
     Not(Box<Expression>),

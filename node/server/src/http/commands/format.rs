@@ -1,5 +1,6 @@
 //! The parameters and the bodies of the command routes.
 
+use super::strict_json;
 use crate::http::input::Query;
 use crate::web::commands::{RESPONSE_BYTES_MAX, encode_response};
 use crate::web::response::Problem;
@@ -34,7 +35,7 @@ impl Encoding {
     }
 
     /// Decodes a body that must be exactly one value. `subject` names the value in the error.
-    pub(in crate::http) fn decode<T: DeserializeOwned>(
+    pub(in crate::http) fn decode<T: Serialize + DeserializeOwned>(
         self,
         subject: &str,
         body: &[u8],
@@ -71,9 +72,9 @@ impl Encoding {
     }
 }
 
-fn decode_json<T: DeserializeOwned>(body: &[u8]) -> Result<T, String> {
+fn decode_json<T: Serialize + DeserializeOwned>(body: &[u8]) -> Result<T, String> {
     let text = holm_text::decode(body).map_err(|error| error.to_string())?;
-    serde_json::from_str(&text).map_err(|error| error.to_string())
+    strict_json::decode(&text)
 }
 
 /// Avoids `serde_json::Value`, which would copy the value and can't hold 128-bit integers.

@@ -1,6 +1,7 @@
 //! Tests of the routes for an embedder's commands and queries, as a JSON client uses them.
 
 use super::*;
+use crate::http::commands::format::Encoding;
 use crate::http::commands::{CommandRoutes, with_queries, without_queries};
 use crate::web::access::{Grant, Token, TokenEntry, TokenRole, Tokens};
 use crate::web::commands::PATHS;
@@ -76,6 +77,28 @@ async fn malformed_command_does_not_reach_log() {
     }
     assert_eq!(post(&api, "/v1/commands", vec![b' '; VALUE_BYTES_MAX + 1]).await.status, 413);
     assert_eq!(post(&api, "/v1/queries", "null").await.json(), before, "the index is unchanged");
+}
+
+#[tokio::test(start_paused = true)]
+async fn input_without_effect_is_refused() {
+    let cluster = Cluster::<Counter>::start(1).await;
+    let api = api(&cluster[1]);
+
+    let conditional = Request::post("/v1/commands").header("if-match", "\"7\"");
+    assert_eq!(call(&api, conditional.body(Body::from("1")).unwrap()).await.status, 400);
+    assert_eq!(post(&api, "/v1/client-sessions", r#"{"cluster":"1-2"}"#).await.status, 400);
+}
+
+#[test]
+fn json_body_with_unknown_field_is_refused() {
+    #[derive(Debug, serde::Serialize, serde::Deserialize)]
+    struct Set {
+        expect: Option<u64>,
+    }
+
+    let problem = Encoding::Json.decode::<Set>("command", br#"{"expected":7}"#).unwrap_err();
+    assert_eq!(problem.status(), 400);
+    assert_eq!(json!(problem)["detail"], "the command is malformed: unknown field `expected`");
 }
 
 #[tokio::test(start_paused = true)]
