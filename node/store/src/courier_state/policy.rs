@@ -48,6 +48,12 @@ impl Policy {
         self.accepts.iter().any(|prefix| key.starts_with(prefix))
     }
 
+    /// Returns whether `gives` or `accepts` has the empty prefix, which matches all keys.
+    #[must_use]
+    pub fn has_empty_prefix(&self) -> bool {
+        self.gives.iter().chain(&self.accepts).any(String::is_empty)
+    }
+
     /// Returns the exported prefixes in order, without those that another prefix covers. Two
     /// policies export the same keys exactly if the results are equal.
     #[must_use]

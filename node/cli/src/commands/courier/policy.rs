@@ -25,6 +25,9 @@ pub(in crate::commands) struct AddArgs {
     /// Allow the remote cluster to write keys with this literal prefix; may be repeated
     #[arg(long, value_name = "PREFIX")]
     accepts: Vec<String>,
+    /// Allow an empty prefix in --gives or --accepts, which matches all keys
+    #[arg(long)]
+    all: bool,
     /// Bundles travel in one direction only, as through a data diode; set on both sides
     #[arg(long, conflicts_with = "accepts")]
     one_way: bool,
@@ -36,12 +39,19 @@ pub(in crate::commands) struct AddArgs {
 
 /// Runs `holm courier add`, and prints the prefixes that the remote cluster may read and write.
 pub(super) async fn add(client_args: &ClientArgs, args: &AddArgs) -> Result<(), Failure> {
-    let AddArgs { name, key, gives, accepts, one_way, replace } = args;
+    let AddArgs { name, key, gives, accepts, all, one_way, replace } = args;
     let policy =
         Policy { key: *key, gives: gives.clone(), accepts: accepts.clone(), one_way: *one_way };
+
+    // An unset shell variable yields an empty prefix, which members before 0.2.0 accept.
+    if policy.has_empty_prefix() && !all {
+        return Err(Failure::usage("a prefix is empty; to share all keys, add --all"));
+    }
+
     let before = if *replace { fetch_couriers(client_args).await? } else { Vec::new() };
 
-    let path = format!("{}?replace={replace}", courier_path(name));
+    let all = if *all { "&all=true" } else { "" };
+    let path = format!("{}?replace={replace}{all}", courier_path(name));
     let request = ClientRequest::idempotent(Method::PUT, path, serde_json::to_vec(&policy)?);
     send_request(client_args, &request).await?;
 
@@ -98,10 +108,11 @@ fn replacement_warnings(before: &Summary, policy: &Policy) -> Vec<String> {
     if is_dropped {
         let flags = [format_flags("--gives", &old.gives), format_flags("--accepts", &old.accepts)];
         let one_way = if old.one_way { " --one-way" } else { "" };
+        let all = if old.has_empty_prefix() { " --all" } else { "" };
         let undo = match flags {
             [Some(gives), Some(accepts)] => format!(
                 "; to restore them, run `holm courier add {name} --replace --key {}\
-                 {gives}{accepts}{one_way}`",
+                 {gives}{accepts}{all}{one_way}`",
                 policy.key
             ),
             _ => String::new(),
@@ -150,9 +161,10 @@ fn pattern_warning(flag: &str, prefix: &str) -> Option<String> {
 
     let items = prefix.split(',').map(str::trim).filter(|item| !item.is_empty());
     let intended: Vec<_> = items.map(|item| item.trim_end_matches('*').to_owned()).collect();
+    let all = if intended.iter().any(String::is_empty) { " --all" } else { "" };
     let suggestion = format_flags(flag, &intended)
         .filter(|flags| !flags.is_empty() && !flags.contains('*'))
-        .map(|flags| format!("; did you mean `{}`?", flags.trim_start()));
+        .map(|flags| format!("; did you mean `{}{all}`?", flags.trim_start()));
     Some(format!(
         "{flag} `{prefix}` is one literal prefix, so commas and `*` have no special meaning{}",
         suggestion.unwrap_or_default()
@@ -180,6 +192,7 @@ mod tests {
         for (prefix, ending) in [
             ("config/, a b/", "`--gives config/ --gives 'a b/'`?"),
             ("-x/*", "`--gives=-x/`?"),
+            ("*", "`--gives '' --all`?"),
             ("a/*/b", "no special meaning"),
             ("a\nb,c", "no special meaning"),
         ] {

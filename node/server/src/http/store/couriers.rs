@@ -21,7 +21,7 @@ use axum::extract::rejection::PathRejection;
 use axum::extract::{Extension, Path, RawQuery, State};
 use axum::http::StatusCode;
 use axum::response::Response;
-use holm_runtime::courier::{CourierError, Outcome, Step, StepReply, Summary};
+use holm_runtime::courier::{CourierError, Outcome, Policy, Step, StepReply, Summary};
 use holm_runtime::handle::NodeInternals;
 use holm_runtime::store::remote::{RemoteReply, Request};
 use holm_runtime::store::{Changed, Reply, Store, remote};
@@ -93,7 +93,7 @@ pub(crate) async fn add(
     body: BodyInput,
 ) -> Result<Response, Problem> {
     let name = input::path_name(path, NAME_BYTES_MAX)?;
-    let query = Query::parse(query.as_deref(), &["replace", "timeout_ms"])?;
+    let query = Query::parse(query.as_deref(), &["replace", "all", "timeout_ms"])?;
     let node = app.store_with_timeout(query.timeout()?);
     let replace = query.flag("replace")?;
 
@@ -103,10 +103,18 @@ pub(crate) async fn add(
 
     // `terms` is the courier's policy: the remote cluster's public key, and the key prefixes that
     // the remote cluster may read (`gives`) and write (`accepts`).
-    let terms = from_json(&input::read_body(body)?).map_err(|error| {
+    let terms: Policy = from_json(&input::read_body(body)?).map_err(|error| {
         let hint = r#"send {"key":KEY,"gives":[PREFIX],"accepts":[PREFIX],"one_way":false}"#;
         Problem::bad_request(format!("invalid body: {error}"), hint)
     })?;
+
+    // An unset shell variable yields an empty prefix, so sharing all keys needs a confirmation.
+    // `apply` must not check this, because it has to replay old logs unchanged.
+    let allows_all = query.flag("all")?;
+    if terms.has_empty_prefix() && !allows_all {
+        let hint = "specify a prefix, or add all=true to share all keys";
+        return Err(Problem::bad_request("a prefix in gives or accepts is empty", hint));
+    }
 
     // `drawn` is a random number that becomes part of the id of this courier's history. `None`: the
     // command has no idempotency key.

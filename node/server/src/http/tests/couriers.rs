@@ -264,3 +264,15 @@ async fn age_grows_if_sender_clock_is_ahead() {
     let later_ms = summary.imported_at_ms.expect("imported") + 7_000;
     assert_eq!(crate::http::store::couriers::imported_keys_age(&summary, later_ms), Some(7));
 }
+
+#[tokio::test(start_paused = true)]
+async fn empty_prefix_needs_all() {
+    let side = leader_api().await;
+    for field in ["gives", "accepts"] {
+        let body = json!({ "key": KEY, field: ["a/", ""] }).to_string();
+        for (params, status) in [("", 400), ("&all=false", 400), ("&all=true", 200)] {
+            let uri = format!("{COURIER}?replace=true{params}");
+            assert_eq!(send(&side, "PUT", &uri, body.clone()).await.status, status, "{field}");
+        }
+    }
+}
