@@ -236,7 +236,7 @@ fn stock_binary_operates_imported_database() {
     let holm = |line, expected| holm(directory, &http, line, expected);
     holm("status", (0, "members 1, 2, 3: sqlite 0.1.0 (holm "));
     holm("kv put a b", (1, "serves no keys"));
-    holm("snapshot", (0, ""));
+    holm("compact", (0, ""));
 
     members.pop();
     holm("serve --check --config old/node3/holm.toml", (0, "its files are intact"));

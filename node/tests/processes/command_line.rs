@@ -166,6 +166,7 @@ const FAILURES: [(&str, i32); 73] = [
     ("bench --clients 0", 2),
     ("cert new --ca-key DIR/nothing --host a --dir DIR/new", 1),
     ("completions tcsh", 2),
+    ("compact --timeout 50ms", 1),
     ("counter add n", 1),
     ("counter add n --key é", 1),
     ("counter get n", 1),
@@ -228,7 +229,6 @@ const FAILURES: [(&str, i32); 73] = [
     ("restore DIR/there --config DIR/sound.toml", 1),
     ("restore DIR/there --config DIR/nothing.toml", 2),
     ("serve --config DIR/sound.toml --http 127.0.0.1:PORT", 1),
-    ("snapshot --timeout 50ms", 1),
     ("status --cluster", 1),
     ("token new --name a --role read --out DIR/there", 1),
     ("topology", 1),
@@ -329,7 +329,7 @@ fn machine_readable_output_is_stable() {
     compare_json(&cluster, "keys", "keys list");
     let expected =
         "holm: no such key: there is no session key 9; GET /v1/session-keys lists the existing";
-    cluster.holm(1, "keys revoke 9").fails(1, expected);
+    cluster.holm(1, "keys revoke 9").fails(5, expected);
 }
 
 #[test]

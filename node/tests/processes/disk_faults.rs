@@ -130,7 +130,7 @@ fn store_that_fills_its_disk_can_be_emptied() {
         let refused = writes.find(|it| it.status != 200).expect("a limit");
         assert_eq!(refused.status, 507);
         assert_contains(&String::from_utf8_lossy(&refused.body), "short of disk space");
-        for line in ["snapshot", "kv delete --all", "snapshot"] {
+        for line in ["compact", "kv delete --all", "compact"] {
             cluster.holm(1, line).ok();
         }
         cluster.json(1, &put(2_000));

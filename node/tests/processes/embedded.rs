@@ -45,8 +45,8 @@ fn served_api_supports_stock_tools() {
     }
     cluster.configure(1, &(cluster.config(1) + &new_token(&cluster, "admin")));
     RUNTIME.block_on(admin.reload(&node, cluster.path("node1"))).unwrap();
-    cluster.holm(1, "snapshot").fails(1, "has no token");
-    cluster.holm(1, "snapshot --token-file token").ok();
+    cluster.holm(1, "compact").fails(1, "has no token");
+    cluster.holm(1, "compact --token-file token").ok();
     server.abort();
     poll(|| TcpStream::connect(cluster.endpoint(1).to_string()), Result::is_err).unwrap_err();
     RUNTIME.block_on(node.shutdown());

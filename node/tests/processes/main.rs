@@ -18,6 +18,7 @@ mod couriers;
 mod data_directories;
 mod disk_faults;
 mod embedded;
+mod exit_codes;
 mod hints;
 mod hosts;
 mod init;

@@ -82,7 +82,7 @@ fn full_store_survives_under_memory_cap() {
     // Member 3 misses a write that the others then compact, so it has to install a snapshot.
     cluster.kill(3);
     assert_eq!(put(&cluster, 1, 0, &value), 200, "an overwrite does not grow the store");
-    let (code, message) = run(&cluster, "snapshot");
+    let (code, message) = run(&cluster, "compact");
     assert!(code == 1 && message.contains("member 3: failed: "), "{message}");
     let (code, message) = run(&cluster, "verify");
     assert!(code == 1 && message.contains("member 3: unavailable: "), "{message}");
@@ -105,7 +105,7 @@ fn full_store_survives_under_memory_cap() {
     for key in (0..count).map(|number| number.to_string()) {
         cluster.json(2, &ClientRequest::delete(&key, Some(random_key())));
     }
-    let (code, message) = run(&cluster, "snapshot");
+    let (code, message) = run(&cluster, "compact");
     assert_eq!((code, message.matches("disk usage").count()), (0, 3), "{message}");
     let (code, message) = run(&cluster, "verify");
     assert_eq!((code, message.matches(": matches (hash ").count()), (0, 3), "{message}");

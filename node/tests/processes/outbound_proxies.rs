@@ -40,7 +40,7 @@ fn run_member(mut command: Command, scheme: &str, port: u16, refusal: &str) {
     let (url, address) = (format!("{scheme}://127.0.0.1:{port}"), cluster.peer_address(1));
     let join = format!("join --ticket {ticket} --member {address} --proxy {url} {flags}");
     let mut anonymous = cluster.holm(2, &format!("{join} --timeout 200ms"));
-    poll(|| anonymous.fails(1, "not admitted"), |outcome| outcome.stderr.contains(refusal));
+    poll(|| anonymous.fails(6, "not admitted"), |outcome| outcome.stderr.contains(refusal));
     cluster.holm(2, &format!("{join} --proxy-credentials login")).ok_without_warning();
     assert_eq!(cluster.members(1).members[1].standing, MemberRole::Learner);
 

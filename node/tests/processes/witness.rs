@@ -38,7 +38,7 @@ fn witness_serves_only_monitoring() {
     }
     assert_contains(&cluster.holm(1, "members list").ok(), "voter (witness)");
     assert_contains(&cluster.holm(1, "verify").ok(), "all members have the same state");
-    assert_eq!(cluster.holm(1, "snapshot").ok().lines().count(), 2, "the data members");
+    assert_eq!(cluster.holm(1, "compact").ok().lines().count(), 2, "the data members");
     for line in ["transfer --to 3", "members invite --witness", "members replace 2 --witness"] {
         cluster.holm(1, line).fails(1, "witness");
     }

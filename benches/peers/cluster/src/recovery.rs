@@ -21,7 +21,7 @@ pub(crate) struct Recovery {
 /// Makes every member take a snapshot, and waits for that.
 pub(crate) fn take_snapshots(cluster: &Cluster) -> Result<(), String> {
     for id in cluster.ids() {
-        let line = format!("snapshot --timeout 60s --endpoint 127.0.0.1:{}", cluster.port(id));
+        let line = format!("compact --timeout 60s --endpoint 127.0.0.1:{}", cluster.port(id));
         let output = cluster.holm(&line).output().map_err(|error| error.to_string())?;
         if !output.status.success() {
             return Err(String::from_utf8_lossy(&output.stderr).into_owned());

@@ -43,7 +43,7 @@ member can't save its database, the command tries only the other endpoints, and 
 database's error if none succeeds.
 
 By default, a member gets 1h for its work, and failures are retried during the first 10s. --timeout
-replaces both limits. The download may take any time while it progresses. `holm snapshot`,
+replaces both limits. The download may take any time while it progresses. `holm compact`,
 `holm verify` and `holm courier export` wait and retry in the same way, except that the first two
 name a stalled member, and report on the others.
 

@@ -76,7 +76,7 @@ pub(super) enum CourierAction {
     Import(import::ImportArgs),
     /// List the requests to a remote cluster, with their keys and outcomes
     Requests(requests::RequestsArgs),
-    /// Print the response to a remote request; fails if the request is pending or was refused
+    /// Print the response to a remote request; exits with 5 if it was refused, and 6 if unknown
     Answer {
         /// Courier name
         name: String,

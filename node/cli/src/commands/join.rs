@@ -148,7 +148,9 @@ pub(super) async fn run(args: &JoinArgs) -> Result<(), Failure> {
 
     // On success, `join` replaces `config.topology` with the topology of the whole cluster.
     let started = Instant::now();
-    join(&mut config, &env, &args.ticket, &args.member, args.timeout).await?;
+    let joined = join(&mut config, &env, &args.ticket, &args.member, args.timeout).await;
+    joined.map_err(admission_failure)?;
+    super::exit::record_write();
     check_admitted_entry(&requested, &config.topology)?;
 
     // The witness serves no data, and is not trusted with the tokens.
@@ -198,6 +200,14 @@ fn address_warning(args: &JoinArgs) -> Option<String> {
         let hint = format!("run `holm members update {} --address HOST`", args.ticket.node);
         format!("other machines can't dial {address}, which is an address for --listen; {hint}")
     })
+}
+
+/// Converts the error of the admission. A request without a response may have taken effect.
+fn admission_failure(error: JoinError) -> Failure {
+    match error {
+        JoinError::Unanswered { .. } => Failure::unknown(error),
+        _ => error.into(),
+    }
 }
 
 /// Describes a failure after the admission, which the error's own text would deny.

@@ -43,7 +43,10 @@ Examples:
   holm kv get config/dns --of harbour
 
 If a value is the name of a flag, such as --help, put -- before the key. If the name of an endpoint
-has several addresses, each retry goes to the next one.";
+has several addresses, each retry goes to the next one.
+
+A missing key or a failed --expect exits with 5, and an unknown outcome with 6. `holm --help` lists
+all exit codes.";
 
 const WATCH_NOTE: &str = "\
 If a member fails, the watch continues on another member from --endpoint, after at most 10s. Once it
@@ -178,8 +181,7 @@ pub(super) enum KvAction {
     #[command(after_help = EXPORT_NOTE)]
     Export {
         /// Export only keys that start with this prefix
-        #[arg(default_value = "", hide_default_value = true)]
-        prefix: String,
+        prefix: Option<String>,
         /// Read this backup file instead of the cluster
         #[arg(long, value_name = "FILE", conflicts_with = "consistency")]
         backup: Option<PathBuf>,
@@ -241,7 +243,9 @@ pub(super) async fn run(
         KvAction::Get { key, backup: Some(file), ttl, .. } => {
             backup::get(file, key, if *ttl { Field::Ttl } else { Field::Value })
         }
-        KvAction::Export { prefix, backup: Some(file), .. } => backup::export(file, prefix),
+        KvAction::Export { prefix, backup: Some(file), .. } => {
+            backup::export(file, prefix.as_deref().unwrap_or_default())
+        }
         KvAction::Get { key, ttl: true, consistency, .. } => {
             print_ttl(client_args, courier, key, *consistency).await
         }
@@ -256,6 +260,7 @@ pub(super) async fn run(
         }
         KvAction::Watch { prefix, output } => watch(client_args, courier, prefix, *output).await,
         KvAction::Export { prefix, consistency, .. } => {
+            let prefix = prefix.as_deref().unwrap_or_default();
             export::export(client_args, courier, prefix, *consistency).await
         }
         KvAction::Import { file, keep_existing } => {
@@ -265,7 +270,7 @@ pub(super) async fn run(
     }
 }
 
-/// Refuses an empty key, and the actions that can't work on the remote cluster of a `courier`.
+/// Refuses an empty key or prefix, and the actions that can't work through a `courier`.
 fn check_arguments(courier: Option<&str>, action: &KvAction) -> Result<(), Failure> {
     match action {
         KvAction::Put { key, .. }
@@ -275,6 +280,10 @@ fn check_arguments(courier: Option<&str>, action: &KvAction) -> Result<(), Failu
             if key.is_empty() =>
         {
             Err("the key is empty; specify a key of at least one byte".into())
+        }
+        // An unset shell variable must not copy all keys to a file or another cluster.
+        KvAction::Export { prefix: Some(prefix), .. } if prefix.is_empty() => {
+            Err(Failure::usage("the prefix is empty; omit it to export all keys"))
         }
         _ if courier.is_none() => Ok(()),
         KvAction::Get { backup: Some(_), .. } | KvAction::Export { backup: Some(_), .. } => {

@@ -13,7 +13,7 @@ Examples:
   holm verify --output json --endpoint 10.0.0.1
 
 Each member hashes its state at the same log index, while writes continue. The exit code is 0 only
-if all members match.";
+if all members match. It is 5 if states differ, and 1 if some could not be compared.";
 
 #[derive(Args)]
 #[command(mut_arg("timeout", |timeout| timeout.default_value(WHOLE_STATE_TIMEOUT)))]
@@ -48,8 +48,12 @@ pub(super) async fn run(args: VerifyArgs) -> Result<(), Failure> {
         lines.chain(conclusion.clone().ok()).collect()
     })?;
 
-    conclusion?;
-    Ok(())
+    let has_diverged = report.split.is_some() || !report.verification.differing().is_empty();
+    match conclusion {
+        Ok(_) => Ok(()),
+        Err(problem) if has_diverged => Err(Failure::no(problem)),
+        Err(problem) => Err(problem.into()),
+    }
 }
 
 /// Returns one line about a member.

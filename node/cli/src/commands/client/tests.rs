@@ -3,6 +3,7 @@
 use super::*;
 use crate::client::mock::Reaction::{Disconnect, Member, Proxy, Truncate};
 use crate::client::mock::{BODY, MockServer, Reaction};
+use crate::commands::exit::{EXIT_FAILED, EXIT_UNKNOWN};
 use clap::Parser;
 
 #[derive(Parser)]
@@ -32,27 +33,42 @@ async fn failed_write_says_if_outcome_unknown() {
         ([Disconnect, Member(401)], true),
         ([Disconnect, Proxy(404)], true),
         ([Disconnect, Member(409)], true),
+        ([Member(500), long_wait], true),
         ([Member(503), long_wait], false),
         ([Proxy(429), long_wait], false),
         ([Proxy(408), Member(401)], false),
     ] {
         let mock = MockServer::start(&script).await;
         let failure = send_request(&client_args(&[&mock], "--timeout 60s"), &write()).await;
-        let message = failure.expect_err("no success").message;
+        let Failure { code, message } = failure.expect_err("no success");
+        assert_eq!(code, if is_unknown { EXIT_UNKNOWN } else { EXIT_FAILED }, "{script:?}");
         assert_eq!(message.contains("may or may not"), is_unknown, "{script:?}: {message}");
-        let flag = format!("--idempotency-key {}", mock.keys()[0]);
+
+        let flag = format!(
+            "(by default 10 minutes) of its first run, with --idempotency-key {}",
+            mock.keys()[0]
+        );
         assert_eq!(message.ends_with(&flag), is_unknown, "{script:?}: {message}");
     }
 }
 
 #[tokio::test]
-async fn refused_retry_of_membership_change_is_unknown() {
-    for path in ["/v1/members?expect=1", "/v1/transfer"] {
-        let mock = MockServer::start(&[Member(504), Member(409)]).await;
-        let request = ClientRequest { path: path.into(), ..write() };
+async fn failed_read_is_neither_no_nor_unknown() {
+    for reaction in [Proxy(404), Member(404), Member(500), Reaction::Witness, Disconnect] {
+        let mock = MockServer::start(&[reaction, Member(401)]).await;
+        let request = ClientRequest::get("/v1/kv/k");
         let failure = send_request(&client_args(&[&mock], "--timeout 60s"), &request).await;
-        let message = failure.expect_err("no success").message;
-        assert!(message.contains("may or may not"), "{message}");
+        assert_eq!(failure.expect_err("no success").code, EXIT_FAILED, "{reaction:?}");
+    }
+}
+
+#[tokio::test]
+async fn lock_and_import_go_on_from_refused_retry() {
+    for path in ["/v1/claims/k", "/v1/kv"] {
+        let mock = MockServer::start(&[Disconnect, Member(409)]).await;
+        let request = ClientRequest { path: path.into(), ..write() };
+        let response = client_args(&[&mock], "--timeout 60s").send_idempotent(request).await;
+        assert_eq!(response.ok().map(|it| it.status), Some(StatusCode::CONFLICT), "{path}");
     }
 }
 

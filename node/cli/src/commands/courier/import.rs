@@ -32,9 +32,9 @@ const FILES_NOTE: &str = "\
 The search skips symbolic links, and directories whose names start with . or $. An empty directory
 is not an error.
 
-The command reports each rejected bundle, imports the others, and then exits with 1. A bundle for
-another recipient, from before a reset, or from a replaced key causes only a warning, unless nothing
-was imported. The command also warns if the sender's clock is more than five minutes ahead.
+The command reports each rejected bundle, imports the others, and then fails. A bundle for another
+recipient, from before a reset, or from a replaced key causes only a warning, unless nothing was
+imported. The command also warns if the sender's clock is more than five minutes ahead.
 
 --delete removes imported and superseded bundles. It keeps bundles for other recipients. It also
 keeps other incomplete or corrupt bundles, because intact parts may still arrive.

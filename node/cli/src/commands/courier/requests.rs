@@ -3,7 +3,7 @@
 
 use super::{courier_path, pluralize};
 use crate::client::ClientRequest;
-use crate::commands::client::fetch_json;
+use crate::commands::client::{NOT_HOLM_ERROR, check_status, fetch_json};
 use crate::commands::{ClientArgs, Failure, Output, print, print_error, table_cell};
 use axum::http::StatusCode;
 use holm_server::http::store::couriers::requests::{RequestEntry, RequestOutcome, RequestPage};
@@ -60,16 +60,24 @@ pub(super) async fn answer(
     number: u64,
 ) -> Result<(), Failure> {
     let request = ClientRequest::get(format!("{}/requests/{number}", courier_path(name)));
-    let entry: RequestEntry = fetch_json(client_args, &request).await?;
+    let response = client_args.send(&request).await?;
+
+    // A request whose response was lost, or has expired, may have been applied.
+    let is_forgotten = response.status == StatusCode::GONE && response.problem().is_some();
+    let failure: fn(String) -> Failure =
+        if is_forgotten { Failure::unknown } else { Failure::from };
+    let entry: RequestEntry =
+        check_status(response).map_err(failure)?.json().ok_or(NOT_HOLM_ERROR)?;
+
     let subject = format_subject(&entry);
     let Some(status) = entry.status else {
         let hint = format!("export a bundle to {name}, then import a bundle from there");
-        return Err(format!("{subject} waits for a courier; {hint}").into());
+        return Err(Failure::unknown(format!("{subject} waits for a courier; {hint}")));
     };
 
     print(format!("{status} {}\n", entry.body).as_bytes())?;
     if status != StatusCode::OK.as_u16() {
-        return Err(format!("{name} refused {subject}: {}", format_refusal(&entry)).into());
+        return Err(Failure::no(format!("{name} refused {subject}: {}", format_refusal(&entry))));
     }
 
     // Scripts parse standard output, so the request is named on standard error.

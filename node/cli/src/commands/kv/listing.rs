@@ -3,7 +3,7 @@
 use super::scan::{Rounds, Spool};
 use super::with_courier;
 use crate::client::{ClientRequest, percent_encode};
-use crate::commands::client::{consistency_query, fetch_json};
+use crate::commands::client::{consistency_query, fetch_json, send_request};
 use crate::commands::courier::explain_empty_listing;
 use crate::commands::{ClientArgs, Consistency, Failure, Output, print, table_cell};
 use base64ct::{Base64, Encoding};
@@ -144,7 +144,14 @@ pub(super) async fn print_ttl(
     let path = format!("/v1/kv?key={}", percent_encode(key));
     let page = fetch(client_args, courier, &path, consistency).await?;
 
-    let missing = || format!("no such key: there is no key `{key}`; it may have expired");
+    // Only the key's own route says whether the imported bundles have covered a missing key.
+    if page.keys.is_empty() && courier.is_some() {
+        let path = format!("/v1/kv/{}{}", percent_encode(key), consistency_query(consistency));
+        send_request(client_args, &with_courier(courier, ClientRequest::get(path))).await?;
+    }
+
+    let missing =
+        || Failure::no(format!("no such key: there is no key `{key}`; it may have expired"));
     print_remaining_ttl(page.keys.first().ok_or_else(missing)?.ttl_ms)
 }
 

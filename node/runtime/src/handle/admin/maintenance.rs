@@ -60,9 +60,9 @@ pub(crate) enum Request {
 }
 
 impl<S: StateMachine> Node<S> {
-    /// Takes a snapshot on this member, compacts its log, and frees the disk space of older
-    /// snapshots and log segments. Members also compact by themselves as the log grows, so call
-    /// this method only to get space back at once, for example after deleting much data.
+    /// Compacts this member's log, which discards its undo history and frees the disk space of
+    /// older snapshots and log segments. Members also compact by themselves as the log grows, so
+    /// call this method only to get space back at once. [`backup`](Self::backup) saves the data.
     ///
     /// A member always keeps two snapshots and the log between them, in case the newer one becomes
     /// corrupt. To replace both, this method twice commits an empty entry and takes a snapshot. A

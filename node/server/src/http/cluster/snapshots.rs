@@ -48,7 +48,7 @@ pub(crate) async fn take(
     if let Some((id, Err(error))) = results.first()
         && results.iter().all(|(_, result)| result.is_err())
     {
-        let hint = "no snapshot was taken: fix the cause, and try again";
+        let hint = "no log was compacted: fix the cause, and try again";
         let detail = format!("member {id}: {error}");
         return Err(Problem::new(StatusCode::CONFLICT, "refused", detail, hint));
     }

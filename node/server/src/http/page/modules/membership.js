@@ -111,7 +111,7 @@ export function backup() {
   dialog({
     title: "Back up",
     text: [
-      "Saves a consistent snapshot of the whole state.",
+      "Saves a consistent copy of the whole state.",
       "The file contains the cluster's data: keep it safe.",
     ],
     line: () => command("backup", ["holm.backup"]),

@@ -107,12 +107,13 @@ pub(in crate::http) fn missing_key(store: &Store, courier: Option<&str>, key: &s
 
     // `remote_gives` returns the prefixes that the remote cluster exports, if they are known.
     let is_exported = |prefixes: &[String]| prefixes.iter().any(|prefix| key.starts_with(prefix));
+    let is_covered = courier.has_imported() && courier.remote_gives().is_none_or(is_exported);
     let (detail, hint) = if !courier.has_imported() {
         (
             format!("no bundle from `{name}` has been imported yet"),
             "export a bundle there, and run `holm courier import` here",
         )
-    } else if courier.remote_gives().is_none_or(is_exported) {
+    } else if is_covered {
         (
             format!("the keys imported from `{name}` do not include `{key}`"),
             "import a newer bundle; keys with a TTL are never exported",
@@ -124,4 +125,5 @@ pub(in crate::http) fn missing_key(store: &Store, courier: Option<&str>, key: &s
         )
     };
     Problem::new(StatusCode::NOT_FOUND, "no such key", detail, hint)
+        .with_field("covered", is_covered)
 }
