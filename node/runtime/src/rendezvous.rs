@@ -9,7 +9,7 @@ pub use crate::cluster::placement::{Affinity, Owners, Placement, WeightedMember}
 pub use crate::state::system::claims::Fence;
 pub use claim::{
     CLAIM_TIME_MAX, CLAIM_TIME_MIN, Claim, Holder, claim_with_holder_id, holder_id_of,
-    renew_with_token,
+    release_with_token, renew_with_token,
 };
 pub use error::ClaimError;
-pub use listing::{ListedClaim, WAITER_MARKER, list_claims};
+pub use listing::{ListedClaim, WAITER_MARKER, find_claim, list_claims};

@@ -432,8 +432,7 @@ mod tests {
     use std::net::{IpAddr, Ipv4Addr};
     use tokio::io::{DuplexStream, duplex};
 
-    const CALLER: ClientInfo =
-        ClientInfo { address: IpAddr::V4(Ipv4Addr::LOCALHOST), connection: 1 };
+    const CALLER: ClientInfo = ClientInfo { address: IpAddr::V4(Ipv4Addr::LOCALHOST) };
     const PUT: &str = "PUT /v1/kv/a?expect=0 HTTP/1.1\r\nHost: h\r\nContent-Length: 5\r\n\r\nvalue";
     /// A request that the fast path does not handle, so that hyper serves all later requests.
     const LIVE: &str = "GET /health/live HTTP/1.1\r\nhost: h\r\n\r\n";

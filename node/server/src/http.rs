@@ -24,7 +24,6 @@ mod permissions;
 mod quotas;
 pub mod store;
 
-use crate::routing::ClaimCache;
 pub use crate::web::response::{INDEX_HEADER, RETRY_AFTER_S, REVISION_HEADER};
 use crate::web::response::{LimitReached, NO_ROUTE_ERROR, NO_STORE, Problem};
 use axum::Router;
@@ -103,7 +102,7 @@ pub(crate) struct Context {
     command_paths: Vec<&'static str>,
     metrics: Arc<HttpMetrics>,
     gate: Arc<Gate>,
-    claims: Arc<ClaimCache>,
+    claim_origins: cluster::claims::ClaimOrigins,
     /// The clients' quotas for idempotency keys.
     quotas: Arc<quotas::Quotas>,
     long_polls: Arc<store::long_polls::LongPolls>,
@@ -156,7 +155,7 @@ impl Context {
             command_paths: Vec::new(),
             metrics: Arc::default(),
             gate,
-            claims: Arc::default(),
+            claim_origins: cluster::claims::ClaimOrigins::default(),
             quotas: Arc::default(),
             long_polls: Arc::new(long_polls),
             history: history::History::default(),

@@ -11,7 +11,6 @@ mod key;
 mod points;
 mod wire;
 
-pub(crate) use claims::{ClaimCache, ClaimOrigin, Claimant};
 pub use key::{BadDomain, Hosts, KeyFrom};
 pub(crate) use points::Location;
 pub use points::{FORWARDED_BY, Point, Points, SERVED_BY};

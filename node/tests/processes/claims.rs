@@ -40,7 +40,7 @@ fn paused_holder_is_fenced_after_resume() {
 
     cluster.resume(1).unwrap();
     let status = |member, line: &str| cluster.send(member, &request(line)).status;
-    assert_eq!(status(1, &format!("GET {CLAIM}")), 412, "by the member's own clock");
+    assert_eq!(cluster.json(1, &request(&format!("GET {CLAIM}")))["token"], token);
     for member in 1..=3 {
         assert_eq!(write_fenced(&cluster, member, first_token), 412);
         assert_eq!(cluster.get(member, "outcome").body, "2");
@@ -50,10 +50,11 @@ fn paused_holder_is_fenced_after_resume() {
     assert_eq!(status(1, "PUT /v1/kv/outcome?claim=approval"), 400, "the token is missing");
     // The holder can renew the claim for any time with its token.
     for time in [600_000, 2_000, 30_000] {
-        let claim = cluster.json(2, &request(&format!("PUT {CLAIM}?time_ms={time}&token={token}")));
+        cluster.json(2, &request(&format!("PUT {CLAIM}?time_ms={time}&token={token}")));
+        let claim = cluster.json(2, &request(&format!("GET {CLAIM}")));
         assert!(claim["member"] == 2 && claim["left_ms"].as_u64() > Some(300_000), "{claim}");
     }
-    assert_eq!(status(2, &format!("DELETE {CLAIM}")), 200);
+    assert_eq!(status(2, &format!("DELETE {CLAIM}?token={token}")), 200);
     assert_eq!(status(2, &format!("GET {CLAIM}")), 412);
 }
 

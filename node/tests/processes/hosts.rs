@@ -74,7 +74,6 @@ fn host_and_key_route_to_their_member() {
         let reply = send(&cluster, id, line, &[HOST_2]);
         assert_eq!((reply.status, reply.body["member"].as_u64()), (200, Some(2)), "{reply:?}");
     }
-    assert_eq!(send(&cluster, 1, "GET /v1/claims/a", &[]).status, 412, "member 1 is no holder");
 
     cluster.kill(2);
     // A request that is forwarded before member 1 notices the failure times out.

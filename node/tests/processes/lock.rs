@@ -22,6 +22,24 @@ fn signal(process: &Process, signal: Signal) {
     kill_process(Pid::from_child(&process.0), signal).unwrap();
 }
 
+/// Releases the lock `a` as an operator does, with the token from the listing.
+fn break_lock(cluster: &TestCluster) {
+    let locks: serde_json::Value = cluster.holm(1, "locks -o json").ok().parse().unwrap();
+    cluster.json(1, &request(&format!("DELETE /v1/claims/a?token={}", locks[0]["token"])));
+}
+
+#[test]
+fn lock_broken_before_command_ends_is_lost() {
+    let cluster = TestCluster::start(1, "");
+    let mut command = lock(&cluster, "a --ttl 1h", "echo; cat");
+    let mut holder = command.stdin(Stdio::piped()).stderr(Stdio::null()).background();
+    holder.lines().next().unwrap();
+
+    break_lock(&cluster);
+    drop(holder.0.stdin.take());
+    assert_eq!(holder.wait_for_exit(), Some(123));
+}
+
 #[test]
 fn lock_forwards_signals_and_exit_codes() {
     let cluster = TestCluster::start(1, "");
@@ -86,7 +104,7 @@ fn lock_goes_to_waiters_in_order_across_members() {
     let waiters = [1, 2, 3].map(start);
     assert!(!cluster.holm(1, "locks").ok().contains("waiter"));
 
-    cluster.json(1, &request("DELETE /v1/claims/a"));
+    break_lock(&cluster);
     lock(&cluster, "a", "echo late >> order").ok();
     assert_eq!(waiters.map(|mut waiter| waiter.wait_for_exit()), [Some(0); 3]);
     assert_eq!(cluster.read("order"), "1\n2\n3\nlate\n");
@@ -111,7 +129,7 @@ fn lock_goes_to_live_waiter_whose_place_was_dropped() {
     // The waiter misses its turn while it is paused.
     let pid = Pid::from_child(&waiter.0);
     kill_process(pid, Signal::STOP).unwrap();
-    cluster.json(1, &request("DELETE /v1/claims/a"));
+    break_lock(&cluster);
     lock(&cluster, "a", "true").ok();
     assert_eq!(places(), 0);
 

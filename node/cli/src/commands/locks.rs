@@ -1,10 +1,13 @@
 //! `holm locks`: lists the held locks, and finds out who holds them.
 
-use super::client::fetch_json;
-use super::{ClientArgs, Failure, Output, print_output, table_cell};
+pub(super) mod read;
+
+use super::{ClientArgs, Consistency, Failure, Output, print_output, table_cell};
 use crate::client::{ClientRequest, percent_encode};
+use axum::http::StatusCode;
 use futures_util::future::join_all;
 use holm_server::terminal::align_columns;
+use read::{decode, read_claims, with_consistency};
 use serde::{Deserialize, Serialize};
 use std::net::IpAddr;
 use std::time::Duration;
@@ -24,6 +27,9 @@ pub(super) struct LocksArgs {
     /// List only locks whose names start with this prefix
     #[arg(default_value = "", hide_default_value = true)]
     prefix: String,
+    /// Read consistency; local reads the contacted member's state, which may be stale
+    #[arg(long, value_enum, default_value = "linearizable")]
+    consistency: Consistency,
     /// Output format
     #[arg(short, long, value_enum, default_value = "table")]
     output: Output,
@@ -45,6 +51,8 @@ pub(super) struct HeldLock {
     #[serde(default)]
     pub(super) key: String,
     member: u64,
+    /// A conflict names the field `holder_token`, except at a member of 0.1.6.
+    #[serde(alias = "holder_token")]
     pub(super) token: u64,
     left_ms: u64,
     client: Option<IpAddr>,
@@ -56,7 +64,8 @@ pub(super) async fn run(args: &LocksArgs) -> Result<(), Failure> {
     let mut locks = Vec::new();
     loop {
         let request = page_request(&args.prefix, locks.last());
-        let mut page: Page = fetch_json(&args.client_args, &request).await?;
+        let response = read_claims(&args.client_args, &request, args.consistency).await?;
+        let mut page: Page = decode(response)?;
         add_origins(&args.client_args, &request, &mut page.claims).await;
 
         locks.extend(page.claims);
@@ -76,15 +85,25 @@ pub(super) fn page_request(prefix: &str, after: Option<&HeldLock>) -> ClientRequ
 async fn add_origins(client_args: &ClientArgs, request: &ClientRequest, locks: &mut [HeldLock]) {
     let Ok(client) = client_args.client() else { return };
     let timeout = client_args.timeout.min(ORIGIN_TIMEOUT);
-    let ask = |endpoint| client.send(endpoint, request, timeout);
-    let responses = join_all(client_args.endpoints().iter().map(ask)).await;
 
-    let pages = responses.into_iter().filter_map(|response| response.ok()?.json::<Page>());
-    for known in pages.flat_map(|page| page.claims) {
+    // A member that is cut off would delay a linearizable read. One of 0.1.6 rejects the level.
+    let local = &with_consistency(request, Consistency::Local);
+    let ask = |endpoint| async move {
+        let mut response = client.send(endpoint, local, timeout).await.ok()?;
+        if response.status == StatusCode::BAD_REQUEST {
+            response = client.send(endpoint, request, timeout).await.ok()?;
+        }
+        response.json::<Page>()
+    };
+    let pages = join_all(client_args.endpoints().iter().map(ask)).await;
+
+    // The other fields of these pages may be stale.
+    for known in pages.into_iter().flatten().flat_map(|page| page.claims) {
         if known.held_ms.is_some()
             && let Some(lock) = locks.iter_mut().find(|lock| lock.token == known.token)
         {
-            *lock = known;
+            lock.client = known.client;
+            lock.held_ms = known.held_ms;
         }
     }
 }

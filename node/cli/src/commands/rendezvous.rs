@@ -1,8 +1,8 @@
 //! `holm rendezvous where`: prints the member that owns a key by rendezvous hashing, the fallback
 //! members, and the member that holds a claim (an exclusive lease) on the key.
 
-use super::client::fetch_json;
-use super::{ClientArgs, Failure, Output, print_output};
+use super::locks::read::{decode, read_claims};
+use super::{ClientArgs, Consistency, Failure, Output, print_output};
 use crate::client::{ClientRequest, percent_encode};
 use clap::Subcommand;
 use serde::{Deserialize, Serialize};
@@ -21,6 +21,9 @@ pub(super) enum RendezvousAction {
         /// Prefer members on this island
         #[arg(long, value_name = "NAME")]
         island: Option<String>,
+        /// Read consistency; local reads the contacted member's state, which may be stale
+        #[arg(long, value_enum, default_value = "linearizable")]
+        consistency: Consistency,
         /// Output format
         #[arg(short, long, value_enum, default_value = "table")]
         output: Output,
@@ -48,12 +51,12 @@ pub(super) async fn run(
     client_args: &ClientArgs,
     action: &RendezvousAction,
 ) -> Result<(), Failure> {
-    let RendezvousAction::Where { key, island, output } = action;
+    let RendezvousAction::Where { key, island, consistency, output } = action;
     let island =
         island.as_ref().map_or(String::new(), |name| format!("?island={}", percent_encode(name)));
     let request = ClientRequest::get(format!("/v1/rendezvous/{}{island}", percent_encode(key)));
 
-    let location: KeyLocation = fetch_json(client_args, &request).await?;
+    let location: KeyLocation = decode(read_claims(client_args, &request, *consistency).await?)?;
     print_output(*output, &location, || format_table(&location))
 }
 

@@ -455,9 +455,7 @@ impl<S: StateMachine> Claim<S> {
         // Stop relying on the claim before another member can get the key.
         self.lease.end();
 
-        let Fence { key, token } = &self.fence;
-        let command = Command::Release { key: key.to_vec(), token: *token };
-        self.node.handle.propose_claim(command).await.map(|_| ())
+        release_with_token(&self.node.handle, self.fence).await
     }
 
     /// Proposes a command that is applied only while the claim is valid. The claim is checked
@@ -515,6 +513,17 @@ pub async fn renew_with_token(
     // This member does not know the expiry, so the claim counts as expired until it is renewed.
     let claim = Claim::expired(node, fence, validate_duration(duration)?);
     claim.renew().await.map(|()| claim)
+}
+
+/// Releases the claim of `fence`, which was acquired through any member. Succeeds even if that
+/// claim has ended. Internal to Holm's HTTP interface.
+///
+/// # Errors
+/// As for [`Claim::release`].
+pub async fn release_with_token(node: &Handle, fence: Fence) -> Result<(), ClaimError> {
+    check_key(&fence.key)?;
+    let command = Command::Release { key: fence.key.to_vec(), token: fence.token };
+    node.propose_claim(command).await.map(drop)
 }
 
 #[cfg(test)]

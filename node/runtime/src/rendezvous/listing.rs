@@ -1,6 +1,9 @@
-//! Lists the claims in a member's applied state. Internal to Holm's HTTP interface.
+//! Reads the claims in a member's applied state, which is stale unless [`Handle::read_barrier`]
+//! precedes the read. Internal to Holm's HTTP interface.
 
 use crate::handle::Handle;
+use crate::state::system::claims::Grant;
+use holm_raft_core::LogTime;
 use serde::Serialize;
 use std::ops::Bound;
 
@@ -18,11 +21,27 @@ pub struct ListedClaim {
     pub left_ms: u64,
 }
 
+impl ListedClaim {
+    fn new(key: &str, grant: &Grant, now: LogTime) -> Self {
+        let left_ms = grant.expires.saturating_sub(now.0);
+        Self { key: key.to_owned(), member: grant.member, token: grant.token, left_ms }
+    }
+}
+
+/// Returns the claim on `key`, if it was valid at the last applied entry.
+pub fn find_claim(node: &Handle, key: &str) -> Option<ListedClaim> {
+    let now = node.system.now();
+    node.system.with_state(|state, applied| {
+        let grant = state.claims.get(key.as_bytes()).filter(|grant| applied.time.0 < grant.expires);
+        grant.map(|grant| ListedClaim::new(key, grant, now))
+    })
+}
+
 /// Follows a lock's name in the keys of the claims with which `holm lock` orders its waiters.
 pub const WAITER_MARKER: &str = "/.holm-waiter/";
 
-/// Returns up to `count_max` claims whose keys are text, start with `prefix` and sort after
-/// `after`. The result may be stale.
+/// Returns up to `count_max` claims that were valid at the last applied entry, and whose keys are
+/// text, start with `prefix` and sort after `after`.
 pub fn list_claims(
     node: &Handle,
     prefix: &str,
@@ -35,17 +54,12 @@ pub fn list_claims(
     };
 
     let now = node.system.now();
-    node.system.with_state(|state, _| {
+    node.system.with_state(|state, applied| {
         let claims = state.claims.range(start);
         let matching = claims.take_while(|(key, _)| key.starts_with(prefix.as_bytes()));
-        let listed = matching.filter_map(|(key, grant)| {
-            Some(ListedClaim {
-                key: str::from_utf8(key).ok()?.to_owned(),
-                member: grant.member,
-                token: grant.token,
-                left_ms: grant.expires.saturating_sub(now.0),
-            })
-        });
+        let listed = matching.filter(|(_, grant)| applied.time.0 < grant.expires).filter_map(
+            |(key, grant)| Some(ListedClaim::new(str::from_utf8(key).ok()?, grant, now)),
+        );
 
         // A waiter holds no lock, so it is listed only on request.
         let shows_waiters = prefix.contains(WAITER_MARKER);

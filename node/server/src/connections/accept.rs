@@ -8,7 +8,6 @@ use crate::limits::{self, Descriptor, Slot, Slots, accounting_address};
 use crate::web::response::Problem;
 use axum::http::StatusCode;
 use std::convert::Infallible;
-use std::hash::{BuildHasher, RandomState};
 use std::io::ErrorKind;
 use std::net::IpAddr;
 use std::pin::Pin;
@@ -37,8 +36,6 @@ struct Acceptor {
     /// Each connection task holds a clone, so the channel closes after the last connection.
     open_guard: mpsc::Sender<Infallible>,
     lowest_descriptor: usize,
-    count: u64,
-    id_hasher: RandomState,
 }
 
 impl HttpServer {
@@ -69,8 +66,6 @@ impl HttpServer {
             rejections: Arc::new(Semaphore::new(REJECTIONS_MAX)),
             open_guard,
             lowest_descriptor: usize::MAX,
-            count: 0,
-            id_hasher: RandomState::new(),
         };
         acceptor.accept_until_shutdown(&listener).await;
         acceptor.admit_queued(listener);
@@ -156,17 +151,12 @@ impl Acceptor {
     }
 
     /// Serves a connection in a new task. `slot` is its permit under the connection limits.
-    fn spawn_connection(&mut self, stream: TcpStream, address: IpAddr, slot: &Arc<Slot>) {
-        // The id is randomized so that it does not collide with those of other members or earlier
-        // processes.
-        self.count += 1;
-        let connection = self.id_hasher.hash_one(self.count);
-
+    fn spawn_connection(&self, stream: TcpStream, address: IpAddr, slot: &Arc<Slot>) {
         let server = self.server.clone();
         let open_guard = self.open_guard.clone();
         let own_slot = Arc::clone(slot);
         let task = tokio::task::spawn(async move {
-            server.handshake(stream, ClientInfo { address, connection }, own_slot).await;
+            server.handshake(stream, ClientInfo { address }, own_slot).await;
             drop(open_guard);
         });
 

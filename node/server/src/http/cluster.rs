@@ -1,6 +1,7 @@
 //! The routes that do not depend on the state machine: members, snapshots, claims, session keys,
 //! monitoring and the web page.
 
+pub(super) mod claims;
 pub(super) mod members;
 pub(super) mod monitoring;
 mod rendezvous;
@@ -16,11 +17,8 @@ pub(super) fn routes() -> Vec<(&'static str, MethodRouter<App>)> {
         ("/v1/snapshot", post(snapshots::take)),
         ("/v1/verify", post(snapshots::verify)),
         ("/v1/rendezvous/{key}", get(rendezvous::locate)),
-        ("/v1/claims", get(rendezvous::list)),
-        (
-            "/v1/claims/{key}",
-            get(rendezvous::get_claim).put(rendezvous::claim).delete(rendezvous::release),
-        ),
+        ("/v1/claims", get(claims::list)),
+        ("/v1/claims/{key}", get(claims::show).put(claims::claim).delete(claims::release)),
         ("/v1/members", get(members::list).post(members::change)),
         ("/v1/members/invite", post(members::invite)),
         ("/v1/transfer", post(members::transfer)),

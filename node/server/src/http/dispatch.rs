@@ -6,7 +6,7 @@
 
 use super::guard::{Admitted, Buffered, guarded};
 use super::store::{changes, counters, keys};
-use super::{App, ClientInfo, Gate, VALUE_BYTES_MAX, build_router, history, may_long_poll};
+use super::{App, Gate, VALUE_BYTES_MAX, build_router, history, may_long_poll};
 use crate::http::headers::Header;
 use crate::member_thread::run_on;
 use crate::routing::{FORWARDED_BY, Location, Options, Points, SERVED_BY};
@@ -208,9 +208,7 @@ impl Dispatcher {
         let _long_poll_permit =
             super::store::long_polls::acquire_permit(request.extensions().get())?;
 
-        let client = request.extensions().get::<ClientInfo>();
-        let connection = client.map_or(ForwardedClient::UNKNOWN_CONNECTION, |info| info.connection);
-        request.extensions_mut().insert(ForwardedClient { grant, connection });
+        request.extensions_mut().insert(ForwardedClient { grant });
         let Ok(response) = self.run_slow(forwarder.oneshot(request)).await;
 
         // A write has already taken effect, so only a read may be refused for lack of memory.

@@ -62,8 +62,6 @@ pub enum Guarded {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct ClientInfo {
     pub(crate) address: IpAddr,
-    /// A random id of the connection, unique across the cluster.
-    pub(crate) connection: u64,
 }
 
 /// What a request asks for, and who may do that.
@@ -219,7 +217,7 @@ impl Gate {
 
         // Only a request that comes directly from a client connection has a `ClientInfo`.
         let mut source = Source::Member;
-        if let Some(ClientInfo { address, .. }) = request.extensions().get() {
+        if let Some(ClientInfo { address }) = request.extensions().get() {
             self.check_rate(request, *address)?;
             source = Source::Client { host: check_host_header(request.version(), headers)? };
         }

@@ -63,12 +63,10 @@ async fn leaderless_api() -> Dispatcher {
     Dispatcher::new(Arc::default(), cluster.open(1).await)
 }
 
-/// Returns the API of a stopped member, on which every request that reaches the node fails. The
-/// member holds a claim on `key`.
+/// Returns the API of a stopped member, on which every request that reaches the node fails.
 async fn stopped_api() -> Dispatcher {
     let node = open().await;
     let router = Dispatcher::new(Arc::default(), node.clone());
-    assert_eq!(send(&router, "PUT", "/v1/claims/key?time_ms=60000", "").await.status, 200);
     node.shutdown().await;
     router
 }

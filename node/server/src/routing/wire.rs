@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 
 const VERSION: u8 = 1;
 const RESTRICTED_VERSION: u8 = 2;
-/// The header in which the forwarding member passes the client's verified role and connection id
+/// The header in which the forwarding member passes the client's verified permissions
 /// ([`ForwardedClient`]). Clients cannot forge the header, because members drop a client's `proxy-`
 /// headers when forwarding.
 const CLIENT_HEADER: &str = "proxy-holm-vouched";
@@ -73,8 +73,7 @@ impl ForwardedRequest {
         }
     }
 
-    /// Encodes the request with the client's permissions and connection id, which the forwarding
-    /// member has verified.
+    /// Encodes the request with the client's permissions, which the forwarding member has verified.
     pub(super) fn encode_for(mut self, client: Option<&ForwardedClient>) -> Bytes {
         if let Some(client) = client {
             self.headers.push((CLIENT_HEADER.into(), client.to_string().into()));
@@ -295,11 +294,11 @@ mod tests {
     fn restricted_client_needs_version_2() {
         let prefixes = Some(vec!["a \u{7f}\n".to_owned()]);
         for (grant, version, header) in [
-            (Ok(Role::Write.into()), 1, "write 7"),
-            (Grant::new(TokenRole::Read, prefixes, None), 2, "read 7 [[\"a \u{7f}\\n\"],null]"),
-            (Grant::new(TokenRole::Courier, None, None), 2, "courier 7 [null,null]"),
+            (Ok(Role::Write.into()), 1, "write 0"),
+            (Grant::new(TokenRole::Read, prefixes, None), 2, "read 0 [[\"a \u{7f}\\n\"],null]"),
+            (Grant::new(TokenRole::Courier, None, None), 2, "courier 0 [null,null]"),
         ] {
-            let client = ForwardedClient { grant: grant.unwrap(), connection: 7 };
+            let client = ForwardedClient { grant: grant.unwrap() };
             let bytes = request(&[]).encode_for(Some(&client));
             let decoded: ForwardedRequest = decode(&bytes).unwrap();
             assert_eq!((bytes[0], &decoded.headers[0].1[..]), (version, header.as_bytes()));

@@ -65,37 +65,32 @@ pub(crate) struct TokenEntry {
     pub(crate) hash: TokenHash,
 }
 
-/// The client's permissions and connection, which a member sends along with a forwarded request.
+/// The client's permissions, which a member sends along with a forwarded request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct ForwardedClient {
     /// The client's permissions on the member that received the request.
     pub(crate) grant: Grant,
-    /// The id of the client's connection, unique in the cluster, or 0 if unknown.
-    pub(crate) connection: u64,
 }
 
 impl ForwardedClient {
-    /// The value of `connection` if the client's connection is unknown.
-    pub(crate) const UNKNOWN_CONNECTION: u64 = 0;
-
-    /// Parses the text `ROLE CONNECTION`. For a restricted grant, a space and the JSON array
-    /// `[PREFIXES, COURIERS]` follow.
+    /// Parses the text `ROLE 0`. For a restricted grant, a space and the JSON array
+    /// `[PREFIXES, COURIERS]` follow. Members of 0.1.6 take any other number for a client's id.
     pub(crate) fn parse(text: &str) -> Option<Self> {
         let mut fields = text.splitn(3, ' ');
         let role = serde_json::from_value(fields.next()?.into()).ok()?;
-        let connection = fields.next()?.parse().ok()?;
+        fields.next()?.parse::<u64>().ok()?;
 
         let limits = fields.next().map_or(Ok((None, None)), serde_json::from_str);
         let (prefixes, couriers) = limits.ok()?;
-        Some(Self { grant: Grant::new(role, prefixes, couriers).ok()?, connection })
+        Some(Self { grant: Grant::new(role, prefixes, couriers).ok()? })
     }
 }
 
 impl fmt::Display for ForwardedClient {
     /// Writes the text that [`Self::parse`] reads.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { grant, connection } = self;
-        write!(f, "{} {connection}", grant.role())?;
+        let Self { grant } = self;
+        write!(f, "{} 0", grant.role())?;
         if grant.is_restricted() {
             write!(f, " {}", serde_json::json!([grant.prefixes(), grant.couriers()]))?;
         }

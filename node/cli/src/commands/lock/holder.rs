@@ -64,8 +64,10 @@ pub(in crate::commands) async fn run(args: &LockArgs) -> Result<u8, Failure> {
     // The lock is released only if no process of the command is left.
     if !job.kill().await {
         print_error("warning: a process of the command survived SIGKILL; end it yourself");
-    } else if status.is_some() {
-        lock.release().await;
+    } else if status.is_some() && lock.release().await == Release::Lost {
+        let cause = "it was released with its token, or the cluster was restored";
+        let message = format!("lost the lock `{}` before the command ended: {cause}", args.name);
+        return Err(Failure { code: EXIT_LOST, message });
     }
 
     status.map(exit_code).ok_or_else(|| {
@@ -101,6 +103,14 @@ pub(super) struct Lock<'a> {
     renewed_at: Cell<Duration>,
     /// The error response to the last renewal.
     error: Cell<Option<String>>,
+}
+
+/// What a release has found out about the lock.
+#[derive(Debug, PartialEq, Eq)]
+enum Release {
+    /// The lock had ended before its expiry, so another holder may have overlapped with this one.
+    Lost,
+    NotKnownToBeLost,
 }
 
 impl<'a> Lock<'a> {
@@ -210,17 +220,24 @@ impl<'a> Lock<'a> {
         Ok(true)
     }
 
-    async fn release(&self) {
+    async fn release(&self) -> Release {
+        let client_args = &self.args.client_args;
         let request = ClientRequest { method: Method::DELETE, ..ClientRequest::get(self.path()) };
-        let response = self.args.client_args.send(&request).await;
+        let status = client_args.send(&request).await.ok().map(|response| response.status);
 
-        // A retry gets 412 if an earlier attempt has succeeded.
-        let is_released = response.is_ok_and(|response| {
-            matches!(response.status, StatusCode::OK | StatusCode::PRECONDITION_FAILED)
-        });
-        if !is_released {
-            print_error("warning: can't release the lock; it expires after its TTL");
+        // After a slow release, the lock may simply have expired since the command's end.
+        let has_ended = status == Some(StatusCode::PRECONDITION_FAILED);
+        if status == Some(StatusCode::OK) || has_ended && self.is_due(KILL_PERCENT) {
+            return Release::NotKnownToBeLost;
         }
+
+        // A program that embeds Holm 0.1.6 also sends 412 for a claim of another member.
+        if has_ended && matches!(self.renew(client_args.timeout).await, Ok(false)) {
+            return Release::Lost;
+        }
+
+        print_error("warning: can't release the lock; it expires after its TTL");
+        Release::NotKnownToBeLost
     }
 
     fn path(&self) -> String {
@@ -250,6 +267,21 @@ mod tests {
         assert!(!is_overdue(GRACE_PERIOD, None));
         assert!(is_overdue(SHUTDOWN_TIMEOUT, None));
         assert!(!is_overdue(SHUTDOWN_TIMEOUT, Some(SHUTDOWN_TIMEOUT * 2)));
+    }
+
+    #[tokio::test]
+    async fn release_reports_only_a_confirmed_loss() {
+        for (script, expected) in [
+            ([Member(412), Member(412)], Release::Lost),
+            ([Member(412), Json(r#"{"token":7}"#)], Release::NotKnownToBeLost),
+            ([Member(403), Member(412)], Release::NotKnownToBeLost),
+        ] {
+            let mock = MockServer::start(&script).await;
+            let line = format!("holm lock a --ttl 1h --endpoint {} -- true", mock.endpoint);
+            let Command::Lock(args) = Cli::parse_from(line.split(' ')).command else { panic!() };
+            let Ok(lock) = Lock::confirm(&args, 7, now()).await else { panic!() };
+            assert_eq!(lock.release().await, expected, "{script:?}");
+        }
     }
 
     #[tokio::test]

@@ -4,8 +4,9 @@
 use super::LockArgs;
 use super::holder::now;
 use crate::client::{ClientRequest, percent_encode, random_key};
-use crate::commands::Failure;
+use crate::commands::locks::read::read_claims;
 use crate::commands::locks::{HeldLock, Page, page_request};
+use crate::commands::{Consistency, Failure};
 use axum::http::{Method, StatusCode};
 use futures_util::future::join_all;
 use holm_runtime::rendezvous::WAITER_MARKER;
@@ -60,7 +61,8 @@ impl<'a> Queue<'a> {
         let mut places = Vec::new();
         loop {
             let request = page_request(&self.prefix, places.last());
-            let response = self.args.client_args.send(&request).await?;
+            let response =
+                read_claims(&self.args.client_args, &request, Consistency::Local).await?;
             let Some(page) = response.json::<Page>() else { return Ok(Vec::new()) };
 
             places.extend(page.claims);

@@ -1,16 +1,17 @@
 //! Waits for the lock of `holm lock`, also through an outage of the cluster.
 //!
-//! A waiter polls a member's local state, which writes nothing, but is stale if that member is cut
-//! off. It therefore fails only if the quorum has refused its claim, and keeps waiting only
-//! while a quorum confirms the member.
+//! A waiter polls a member's local state, which causes no traffic between the members, but is stale
+//! if that member is cut off. It therefore fails only if the quorum has refused its claim, and
+//! keeps waiting only while a quorum confirms the member.
 
 use super::holder::{Lock, POLL_INTERVAL, now};
 use super::queue::Queue;
 use super::{EXIT_NOT_STARTED, LockArgs};
 use crate::client::{ClientRequest, percent_encode, tls_hint};
-use crate::commands::client::{NOT_HOLM_ERROR, check_status, fetch_json};
+use crate::commands::client::{NOT_HOLM_ERROR, check_status};
+use crate::commands::locks::read::{decode, read_claims};
 use crate::commands::locks::{HeldLock, Page, page_request};
-use crate::commands::{Failure, print_error};
+use crate::commands::{Consistency, Failure, print_error};
 use crate::interrupt;
 use axum::http::{Method, StatusCode};
 use holm_raft_core::Backoff;
@@ -182,7 +183,8 @@ impl<'a> Waiter<'a> {
 
         let since = now();
         while !ahead.is_empty() {
-            let page: Page = fetch_json(client_args, &page_request(name, None)).await?;
+            let request = page_request(name, None);
+            let page: Page = decode(read_claims(client_args, &request, Consistency::Local).await?)?;
             match page.claims.into_iter().find(|claim| claim.key == *name) {
                 Some(held) if is_confirmed && self.has_time() => return Ok(Turn::Other(held)),
                 // The holder may be stale, so the claim decides.
@@ -236,7 +238,9 @@ impl<'a> Waiter<'a> {
     /// Returns the holder's fencing token from a member's local state, which needs no quorum.
     async fn read_token(&self) -> Result<Option<u64>, Failure> {
         let path = format!("/v1/rendezvous/{}", percent_encode(&self.args.name));
-        let body: Value = fetch_json(&self.args.client_args, &ClientRequest::get(path)).await?;
+        let request = ClientRequest::get(path);
+        let response = read_claims(&self.args.client_args, &request, Consistency::Local).await?;
+        let body: Value = decode(response)?;
         Ok(body["holder"]["token"].as_u64())
     }
 

@@ -1,86 +1,181 @@
 //! Tests of claims made by several clients.
 
 use super::*;
+use holm_runtime::testing::wait_until;
 
-/// Sends a request to claim the key `k`, on the connection with the given id.
-async fn claim(
+/// Sends a request as one local client does, with this idempotency key.
+async fn send_as_client(
     router: &Dispatcher,
-    connection: u64,
-    query: &str,
-    headers: &[(&str, &str)],
+    method: &str,
+    uri: &str,
+    idempotency_key: Option<&str>,
 ) -> TestResponse {
-    let uri = format!("/v1/claims/k?time_ms=60000{query}");
-    let mut request = Request::builder().method("PUT").uri(uri).header("host", "localhost");
-    for (name, value) in headers {
-        request = request.header(*name, *value);
+    let mut request = Request::builder().method(method).uri(uri).header("host", "localhost");
+    if let Some(key) = idempotency_key {
+        request = request.header(IDEMPOTENCY_HEADER, key);
     }
-    let mut request = request.body(Body::empty()).expect("sound");
-    request.extensions_mut().insert(ClientInfo { address: [127, 0, 0, 1].into(), connection });
-    send_request(router, request).await
+    let request = request.extension(ClientInfo { address: [127, 0, 0, 1].into() });
+    send_request(router, request.body(Body::empty()).expect("sound")).await
+}
+
+/// Requests the claim on the key `k` for a minute.
+async fn claim(router: &Dispatcher, idempotency_key: Option<&str>) -> TestResponse {
+    send_as_client(router, "PUT", "/v1/claims/k?time_ms=60000", idempotency_key).await
+}
+
+/// Returns the URI of the claim that a response has granted.
+fn uri_of(granted: &TestResponse) -> String {
+    let body = granted.json();
+    format!("/v1/claims/{}?token={}", body["key"].as_str().expect("a key"), body["token"])
+}
+
+async fn three_members() -> (Cluster<Store>, [Dispatcher; 3]) {
+    let cluster = Cluster::<Store>::start(3).await;
+    let leader_first: [u64; 3] = cluster.leader_and_followers().await;
+    let routers = leader_first.map(|id| Dispatcher::new(Arc::default(), cluster[id].clone()));
+    (cluster, routers)
+}
+
+/// Returns the statuses of a release that need a token.
+pub(super) async fn release_statuses(router: &Dispatcher, reused_key: &str) -> [u16; 4] {
+    let uri = uri_of(&send(router, "PUT", "/v1/claims/released", "").await);
+    let reused = send_as_client(router, "DELETE", &uri, Some(reused_key)).await;
+    let released = send(router, "DELETE", &uri, "").await;
+    let ended = send(router, "DELETE", &uri, "").await;
+
+    // With a stalled disk, the claim can be read, but not released.
+    let cluster = Cluster::<Store>::start(1).await;
+    let stalled = Dispatcher::new(Arc::default(), cluster[1].clone());
+    let uri = uri_of(&claim(&stalled, None).await);
+    cluster.disk(1).stall();
+    let unknown = send(&stalled, "DELETE", &format!("{uri}&timeout_ms=50"), "").await;
+    cluster.disk(1).resume();
+
+    [reused, released, ended, unknown].map(|response| response.status)
 }
 
 #[tokio::test(start_paused = true)]
 async fn concurrent_claims_have_one_winner() {
     let router = leader_api().await;
-    let both = tokio::join!(claim(&router, 1, "", &[]), claim(&router, 2, "", &[]));
+    let both = tokio::join!(claim(&router, None), claim(&router, None));
     let mut statuses = [both.0.status, both.1.status];
     statuses.sort_unstable();
     assert_eq!(statuses, [200, 409]);
-    let (holder, response) = if both.0.status == 200 { (1, both.0) } else { (2, both.1) };
-    let token = response.json()["token"].as_u64().expect("a token");
-    let other = claim(&router, 3, "", &[]).await;
-    let body = other.json();
-    assert_eq!((other.status, &body["member"], &body["token"]), (409, &json!(1), &json!(token)));
-    // The holder renews its own claim.
-    let retry = claim(&router, holder, "", &[]).await;
-    assert_eq!((retry.status, retry.json()["token"].as_u64()), (200, Some(token)));
-    assert_eq!([&response.json()["renewed"], &retry.json()["renewed"]], [false, true]);
-    let proxied = claim(&router, holder, "", &[("x-forwarded-for", "10.0.0.1")]).await;
-    assert_eq!(proxied.status, 409, "a proxied connection identifies no client");
-    let with_token = claim(&router, 4, &format!("&token={token}"), &[]).await;
-    assert_eq!((with_token.status, with_token.json()["token"].as_u64()), (200, Some(token)));
-    assert_eq!(claim(&router, holder, "&token=1", &[]).await.status, 412);
-    assert_eq!(send(&router, "DELETE", "/v1/claims/k?token=1", "").await.status, 412);
-    assert_eq!(send(&router, "DELETE", "/v1/claims/k", "").await.status, 200);
-    assert_eq!(claim(&router, 5, "", &[]).await.status, 200);
 }
 
 #[tokio::test(start_paused = true)]
-async fn claim_retry_returns_same_token() {
+async fn request_without_token_or_key_is_a_new_client() {
     let router = leader_api().await;
-    let first = claim(&router, 1, "", &[(IDEMPOTENCY_HEADER, "a")]).await;
-    assert_eq!(first.status, 200);
-    let retry = claim(&router, 2, "", &[(IDEMPOTENCY_HEADER, "\"a\"")]).await;
-    assert_eq!((retry.status, &retry.json()["token"]), (200, &first.json()["token"]));
-    for connection in [1, 3] {
-        let other = claim(&router, connection, "", &[(IDEMPOTENCY_HEADER, "b")]).await;
-        assert_eq!(other.status, 409, "a connection may be shared");
+    let granted = claim(&router, None).await;
+    assert_eq!(claim(&router, None).await.status, 409);
+
+    let renewed = send(&router, "PUT", &uri_of(&granted), "").await.json();
+    assert_eq!((&renewed["token"], &renewed["renewed"]), (&granted.json()["token"], &json!(true)));
+}
+
+#[tokio::test(start_paused = true)]
+async fn release_without_token_is_refused() {
+    let router = leader_api().await;
+    claim(&router, Some("holder")).await;
+
+    for key in [None, Some("holder"), Some("other")] {
+        assert_eq!(send_as_client(&router, "DELETE", "/v1/claims/k", key).await.status, 400);
     }
+    assert_eq!(claim(&router, None).await.status, 409);
+}
+
+#[tokio::test(start_paused = true)]
+async fn release_of_lost_claim_fails_on_every_member() {
+    let (_cluster, routers) = three_members().await;
+    let [first, second, _] = &routers;
+    let lost = uri_of(&send(first, "PUT", "/v1/claims/k?time_ms=100", "").await);
+    wait_until(async || claim(second, None).await.status == 200).await;
+
+    // The repeated key makes all but the first of its requests retries.
+    for router in &routers {
+        for key in [None, Some("r")] {
+            assert_eq!(send_as_client(router, "DELETE", &lost, key).await.status, 412);
+        }
+    }
+    assert_eq!(claim(first, None).await.status, 409);
 }
 
 #[tokio::test(start_paused = true)]
 async fn release_retry_keeps_newer_claim() {
     let router = leader_api().await;
-    let release = || async {
-        let request = Request::builder().method("DELETE").uri("/v1/claims/k");
-        let request = request.header("host", "localhost").header(IDEMPOTENCY_HEADER, "r");
-        send_request(&router, request.body(Body::empty()).expect("sound")).await
-    };
-    let first = claim(&router, 1, "", &[]).await.json()["token"].clone();
-    let released = release().await;
-    assert_eq!((released.status, &released.json()["token"]), (200, &first));
-    let second = claim(&router, 2, "", &[]).await.json()["token"].clone();
-    let retry = release().await;
-    assert_eq!((retry.status, &retry.json()["token"]), (200, &first));
+    let first = claim(&router, None).await;
+    let released = send_as_client(&router, "DELETE", &uri_of(&first), Some("r")).await;
+    assert_eq!((released.status, &released.json()["token"]), (200, &first.json()["token"]));
+
+    let second = claim(&router, None).await.json()["token"].clone();
+    let retry = send_as_client(&router, "DELETE", &uri_of(&first), Some("r")).await;
+    assert_eq!((retry.status, retry.json()), (200, released.json()));
     let held = send(&router, "GET", "/v1/claims/k", "").await;
     assert_eq!((held.status, &held.json()["token"]), (200, &second));
+}
+
+#[tokio::test(start_paused = true)]
+async fn embedded_member_releases_only_claims_of_http_clients() {
+    let node = open().await;
+    let router = admin_router(Arc::default(), node.handle());
+    let send = async |method: &str, uri: &str| {
+        let request = Request::builder().method(method).uri(uri).body(Body::empty());
+        let Ok(response) = router.clone().oneshot(request.expect("sound")).await;
+        TestResponse::read(response).await
+    };
+
+    // A renewal does not make the program's claim that of an HTTP client.
+    let own = node.claim("own", Duration::from_secs(60)).await.expect("it is free");
+    let uri = format!("/v1/claims/own?token={}", own.token());
+    assert_eq!(send("PUT", &uri).await.status, 200);
+    assert_eq!(send("DELETE", &uri).await.status, 403);
+    assert_eq!(own.renew().await, Ok(()));
+
+    let uri = uri_of(&send("PUT", "/v1/claims/k").await);
+    assert_eq!(send("DELETE", &uri).await.status, 200);
+    assert_eq!(send("DELETE", &uri).await.status, 412);
+}
+
+#[tokio::test(start_paused = true)]
+async fn cut_off_member_reads_claims_only_on_request() {
+    let (cluster, [leader, cut_off, _]) = three_members().await;
+    let [_, cut_off_id, _] = cluster.leader_and_followers().await;
+    assert_eq!(send(&cut_off, "GET", "/v1/claims/k", "").await.status, 412);
+    cluster.isolate(cut_off_id);
+    assert_eq!(claim(&leader, None).await.status, 200);
+
+    for (path, stale_status) in
+        [("/v1/claims", 200), ("/v1/claims/k", 412), ("/v1/rendezvous/k", 200)]
+    {
+        assert_eq!(send(&cut_off, "GET", path, "").await.status, 503, "{path}");
+        let local = send(&cut_off, "GET", &format!("{path}?consistency=local"), "").await;
+        assert_eq!(local.status, stale_status, "{path}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn every_member_shows_the_same_claim() {
+    let (_cluster, routers) = three_members().await;
+    let granted = claim(&routers[0], None).await.json();
+
+    for router in &routers {
+        let shown = send(router, "GET", "/v1/claims/k", "").await.json();
+        let listed = send(router, "GET", "/v1/claims", "").await.json();
+        let located = send(router, "GET", "/v1/rendezvous/k", "").await.json();
+        for claim in [&shown, &listed["claims"][0], &located["holder"]] {
+            assert_eq!(
+                [&claim["member"], &claim["token"]],
+                [&granted["member"], &granted["token"]]
+            );
+        }
+    }
 }
 
 #[tokio::test(start_paused = true)]
 async fn claim_responses_include_token_and_holder() {
     let node = open().await;
     let router = Dispatcher::new(Arc::default(), node.clone());
-    let response = claim(&router, 1, "", &[]).await;
+    let response = claim(&router, None).await;
     let body = response.json();
     let [token, left_ms] =
         ["token", "left_ms"].map(|field| body[field].as_u64().expect("a number"));
@@ -92,18 +187,20 @@ async fn claim_responses_include_token_and_holder() {
     let taken = send(&router, "PUT", "/v1/claims/taken", "").await;
     let body = taken.json();
     assert_eq!(
-        (taken.status, &body["member"], &body["token"]),
+        (taken.status, &body["member"], &body["holder_token"]),
         (409, &json!(1), &json!(others.token()))
     );
+    assert_eq!(body.get("token"), None, "a refused client has no token");
     assert!(body["left_ms"].as_u64().is_some_and(|left_ms| left_ms <= 60_000), "{body}");
     assert_eq!(body["hint"], "contact that member, or retry after the claim expires");
+    let claim_uri = uri_of(&response);
     let fenced_uri = format!("/v1/kv/k?claim=k&token={token}");
     for (method, uri, status) in [
         ("GET", "/v1/claims/k", 200),
         ("PUT", fenced_uri.as_str(), 200),
-        ("DELETE", "/v1/claims/k", 200),
+        ("DELETE", claim_uri.as_str(), 200),
         ("GET", "/v1/claims/k", 412),
-        ("DELETE", "/v1/claims/k", 412),
+        ("DELETE", claim_uri.as_str(), 412),
         ("PUT", "/v1/claims/k?time_ms=x", 400),
         ("PUT", fenced_uri.as_str(), 412),
         ("DELETE", fenced_uri.as_str(), 412),
@@ -120,7 +217,7 @@ async fn rendezvous_returns_owner_and_holder() {
     let found = send(&leaderless_api().await, "GET", "/v1/rendezvous/k?island=north", "").await;
     assert_eq!(found.status, 503, "the member has no state");
     let router = leader_api().await;
-    let token = claim(&router, 1, "", &[]).await.json()["token"].clone();
+    let token = claim(&router, None).await.json()["token"].clone();
     let found = send(&router, "GET", "/v1/rendezvous/k?island=north", "").await;
     let holder = json!({ "member": 1, "token": token });
     let expected =
@@ -130,33 +227,25 @@ async fn rendezvous_returns_owner_and_holder() {
 
 #[tokio::test(start_paused = true)]
 async fn token_renews_and_releases_through_any_member() {
-    let mut cluster = Cluster::<Store>::start(3).await;
-    let [a, b, c] = [1, 2, 3].map(|id| Dispatcher::new(Arc::default(), cluster.take(id)));
-    let token = claim(&a, 1, "", &[]).await.json()["token"].clone();
-    let renewed = claim(&b, 1, &format!("&token={token}"), &[]).await.json();
-    assert_eq!((&renewed["member"], &renewed["token"]), (&json!(1), &token));
-    assert_eq!(claim(&b, 1, "&token=1", &[]).await.status, 412);
-    // A stale token releases nothing, even if the request is retried.
-    for router in [&a, &a, &b] {
-        let request = Request::delete("/v1/claims/k?token=1").header("host", "localhost");
-        let request = request.header(IDEMPOTENCY_HEADER, "r").body(Body::empty()).expect("valid");
-        assert_eq!(send_request(router, request).await.status, 412);
+    let (_cluster, [first, second, third]) = three_members().await;
+    let granted = claim(&first, None).await;
+    let uri = uri_of(&granted);
+
+    let renewed = send(&second, "PUT", &uri, "").await.json();
+    let granted = granted.json();
+    assert_eq!([&renewed["member"], &renewed["token"]], [&granted["member"], &granted["token"]]);
+    assert_eq!(send(&second, "PUT", "/v1/claims/k?token=1", "").await.status, 412);
+
+    assert_eq!(send(&third, "DELETE", &uri, "").await.status, 200);
+    for method in ["DELETE", "PUT"] {
+        assert_eq!(send(&first, method, &uri, "").await.status, 412);
     }
-    for status in [200, 412] {
-        assert_eq!(
-            send(&c, "DELETE", &format!("/v1/claims/k?token={token}"), "").await.status,
-            status
-        );
-    }
-    // The linearizable read makes member 1 apply the release.
-    send(&a, "GET", "/v1/kv/k", "").await;
-    assert_eq!(send(&a, "GET", "/v1/claims/k", "").await.status, 412);
 }
 
 #[tokio::test(start_paused = true)]
 async fn listing_pages_claims_and_names_clients() {
     let router = leader_api().await;
-    claim(&router, 1, "", &[]).await;
+    claim(&router, None).await;
     for number in 0..=100 {
         send(&router, "PUT", &format!("/v1/claims/j{number:03}?time_ms=600000"), "").await;
     }
@@ -174,12 +263,12 @@ async fn listing_pages_claims_and_names_clients() {
 async fn claim_retry_finds_itself_on_any_member() {
     let cluster = Cluster::<Store>::start(3).await;
     let api = |id| Dispatcher::new(Arc::default(), cluster[id].clone());
-    let first = claim(&api(1), 1, "", &[(IDEMPOTENCY_HEADER, "a")]).await.json();
+    let first = claim(&api(1), Some("a")).await.json();
 
     for id in 1..=3 {
-        let retry = claim(&api(id), 1, "", &[(IDEMPOTENCY_HEADER, "a")]).await.json();
+        let retry = claim(&api(id), Some("a")).await.json();
         assert_eq!((&retry["token"], &retry["renewed"]), (&first["token"], &json!(true)));
-        assert_eq!(claim(&api(id), 1, "", &[(IDEMPOTENCY_HEADER, "b")]).await.status, 409);
-        assert_eq!(claim(&api(id), 1, "", &[]).await.status, 409);
+        assert_eq!(claim(&api(id), Some("b")).await.status, 409);
+        assert_eq!(claim(&api(id), None).await.status, 409);
     }
 }

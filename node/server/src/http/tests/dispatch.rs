@@ -143,7 +143,7 @@ async fn status_for_hosts(router: &Dispatcher, uri: &str, hosts: &[&str], versio
         request = request.header("host", *host);
     }
     let mut request = request.body(Body::empty()).expect("sound");
-    let caller = ClientInfo { address: [127, 0, 0, 1].into(), connection: 1 };
+    let caller = ClientInfo { address: [127, 0, 0, 1].into() };
     request.extensions_mut().insert(caller);
     send_request(router, request).await.status
 }
@@ -177,7 +177,7 @@ async fn only_same_origin_page_may_write() {
         let request = Request::builder().method("POST").uri("/v1/counters/n");
         let request = request.header("host", host).header("origin", origin).body(Body::empty());
         let mut request = request.expect("sound");
-        let caller = ClientInfo { address: [127, 0, 0, 1].into(), connection: 1 };
+        let caller = ClientInfo { address: [127, 0, 0, 1].into() };
         request.extensions_mut().insert(caller);
         send_request(&router, request).await.status
     };
@@ -222,7 +222,7 @@ async fn forwarded_role_applies_without_tokens() {
         let request = request.header("origin", "https://ours.example").header(FORWARDED_BY, "1");
         let mut request = request.body(Body::empty()).expect("sound");
         if let Some(role) = role {
-            request.extensions_mut().insert(ForwardedClient { grant: role.into(), connection: 1 });
+            request.extensions_mut().insert(ForwardedClient { grant: role.into() });
         }
         let Ok(response) = router.clone().oneshot(request).await;
         response.status().as_u16()
@@ -240,6 +240,6 @@ async fn local_tokens_override_forwarded_role() {
     let entry = KnownToken { name: "a".into(), role: Role::Read, hash: token.hash() };
     let router = loopback_api(Tokens::new(vec![entry]).expect("sound")).await;
     let mut request = Request::builder().method("PUT").uri("/v1/kv/k").body(Body::empty()).unwrap();
-    request.extensions_mut().insert(ForwardedClient { grant: Role::Admin.into(), connection: 1 });
+    request.extensions_mut().insert(ForwardedClient { grant: Role::Admin.into() });
     assert_eq!(send_request(&router, request).await.status, 401);
 }

@@ -94,7 +94,7 @@ async fn heavy_client_cannot_use_reserved_keys() {
     let app = Context::new(Arc::default(), node.clone());
     let router = build_router(app);
     let increment = async |host: u8, key: &str| {
-        let caller = ClientInfo { address: [10, 0, 0, host].into(), connection: host.into() };
+        let caller = ClientInfo { address: [10, 0, 0, host].into() };
         let request = Request::post("/v1/counters/hits").header("host", "localhost");
         let request =
             request.header(IDEMPOTENCY_HEADER, key).extension(caller).body(Body::empty()).unwrap();
@@ -126,7 +126,7 @@ async fn large_conflicts_leave_space_for_others() {
     let change = async |host: u8, key: String, revision: u64| {
         let expect: serde_json::Map<_, _> =
             (0..128).map(|name| (format!("{name:01024}"), json!(revision))).collect();
-        let caller = ClientInfo { address: [10, 0, 0, host].into(), connection: host.into() };
+        let caller = ClientInfo { address: [10, 0, 0, host].into() };
         let request = Request::post("/v1/kv").header("host", "localhost").extension(caller);
         let body = Body::from(json!({ "expect": expect }).to_string());
         let request = request.header(IDEMPOTENCY_HEADER, key).body(body).unwrap();

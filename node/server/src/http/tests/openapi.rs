@@ -182,7 +182,7 @@ fn cases(nodes: &Nodes, needs: RequiredAccess) -> Vec<Case> {
     cases.push(Case { body: vec![0; 10_000].into(), ..case(full) });
     let slow = Limits { requests_per_second: Some(1), ..Limits::default() };
     let slow = nodes.with_gate(Gate::new(Tokens::default(), Guarded::No, slow));
-    let caller = Some(ClientInfo { address: [127, 0, 0, 1].into(), connection: 1 });
+    let caller = Some(ClientInfo { address: [127, 0, 0, 1].into() });
     cases.push(Case { caller, ..case(slow.clone()) });
     cases.push(Case { caller, ..case(slow) });
     cases
@@ -267,7 +267,9 @@ async fn stateful_statuses(nodes: &Nodes, path: &str, method: &str) -> BTreeSet<
     if path == "/modules/{name}" {
         statuses.insert(send(&router, method, "/modules/api.js", "").await.status);
     }
-    if path == "/v1/claims/{key}" {
+    if (method, path) == ("DELETE", "/v1/claims/{key}") {
+        statuses.extend(claims::release_statuses(&router, REUSED).await);
+    } else if path == "/v1/claims/{key}" {
         // Another client holds the claim on `taken`.
         let taken = nodes.leader.claim("taken", Duration::from_secs(60)).await;
         send(&router, "PUT", "/v1/claims/k", "").await;
