@@ -319,20 +319,27 @@ impl Admin {
     }
 
     /// Replaces the tokens and certificates together, or neither if the TLS mode has changed or a
-    /// removal would widen permissions. Open connections stay open: new tokens apply at once,
-    /// and new certificates from the next handshake.
+    /// removal would widen permissions. New tokens apply at once, and new certificates from the
+    /// next handshake. Open connections stay open, unless a client CA was removed.
     pub(crate) fn reload_serving(&self, new: &Self) -> Result<(), FileError> {
         if new.guarded != self.guarded || new.tls.is_some() != self.tls.is_some() {
             let problem = "enabling or disabling TLS or client certificates requires a restart";
             return Err(FileError::new("", problem, "restart the member, or revert the change"));
         }
 
+        let previous_cas = self.gate.rules.get().client_cas;
         self.gate.reload_rules(&new.gate).map_err(|problem| FileError::new("", problem, ""))?;
         if let Some(current) = &self.tls
             && let Some(tls) = &new.tls
         {
             current.send_replace(Arc::clone(&tls.borrow()));
             self.certificates.send_replace(new.certificates.borrow().clone());
+        }
+
+        // Only a handshake checks a client's certificate.
+        if !previous_cas.is_subset(&new.gate.rules.get().client_cas) {
+            self.gate.slots().close_all.notify_waiters();
+            tracing::info!("closing all HTTP connections, because a client CA was removed");
         }
 
         tracing::info!("tokens and certificates for HTTP were reloaded");

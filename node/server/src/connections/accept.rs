@@ -155,8 +155,15 @@ impl Acceptor {
         let server = self.server.clone();
         let open_guard = self.open_guard.clone();
         let own_slot = Arc::clone(slot);
+        let slots = Arc::clone(&self.slots);
         let task = tokio::task::spawn(async move {
-            server.handshake(stream, ClientInfo { address }, own_slot).await;
+            // The wait begins before the handshake reads the TLS settings, so that no connection
+            // can use a client CA and miss its removal.
+            tokio::select! {
+                biased;
+                () = slots.close_all.notified() => {}
+                () = server.handshake(stream, ClientInfo { address }, own_slot) => {}
+            }
             drop(open_guard);
         });
 

@@ -20,6 +20,8 @@ pub(crate) struct Slots {
     long_polls: Mutex<Counts>,
     /// The connections whose clients have probably departed, oldest first.
     half_closed: Mutex<VecDeque<Weak<Slot>>>,
+    /// Notified to close all connections that are open at that moment.
+    pub(crate) close_all: Notify,
 }
 
 #[derive(Debug)]
@@ -74,6 +76,7 @@ impl Slots {
             connections: counts(total, per_address),
             long_polls: counts(limits.long_polls_max(), long_poll_share(per_address)),
             half_closed: Mutex::default(),
+            close_all: Notify::new(),
         })
     }
 

@@ -4,9 +4,10 @@
 use super::member::{Member, connect, get};
 use super::tls::{self, CLIENT, FOREIGN, TRUSTING, add, assert_rejected};
 use super::{entry, new_token};
-use crate::support::{assert_contains, poll};
+use crate::support::{RUNTIME, WAIT_TIMEOUT, assert_contains, poll};
 use holm::server::access::Token;
-use holm::server::client::ClientRequest;
+use holm::server::client::{Access, Client, ClientRequest, Endpoint};
+use holm_server::tls::{FileLabels, client_config};
 use std::net::TcpStream;
 
 pub(super) const RELOADED: &str = "tokens and certificates for HTTP were reloaded";
@@ -97,4 +98,49 @@ fn sighup_reloads_certificates_not_mode() {
     assert_contains(&member.log(1), "requires a restart; restart the member");
     assert_trusts(FOREIGN, CLIENT);
     assert_rejected(&member, TRUSTING, "alert");
+}
+
+/// Returns a function that sends a request with the client certificate, on one pooled connection
+/// while that stays open, and returns whether it has succeeded.
+fn pooled_client(member: &Member) -> impl Fn() -> bool + use<> {
+    let labels = FileLabels { cert: "cert", key: "key", ca: "ca" };
+    let [ca, cert, key] = ["authority.pem", "client.pem", "client.key"].map(|it| member.path(it));
+    let config = client_config(&labels, &ca, Some((cert.as_path(), key.as_path()))).unwrap().config;
+    let client = Client::with(Access { token: None, tls: Some(config) });
+    let endpoint = Endpoint::parse(&tls::url(member)).unwrap();
+
+    move || {
+        let request = ClientRequest::get("/v1/counters/n");
+        let response = RUNTIME.block_on(client.send(&endpoint, &request, WAIT_TIMEOUT));
+        response.is_ok_and(|response| response.status == 200)
+    }
+}
+
+#[test]
+fn sighup_closes_connections_only_if_a_client_ca_is_removed() {
+    let member = tls::start("tls_client_ca = '../clients.pem'");
+    let is_served = pooled_client(&member);
+    assert!(is_served());
+
+    // The client does not trust the member's new certificate, so it can't reconnect unnoticed.
+    let both = member.read("authority.pem") + &member.read("untrusted.pem");
+    member.write_file("clients.pem", &both, 0o644);
+    member.configure(1, &member.config(1).replace("../member.", "../foreign."));
+    member.reload(1, RELOADED);
+    assert!(is_served());
+    assert!(!pooled_client(&member)());
+
+    member.write_file("clients.pem", &member.read("untrusted.pem"), 0o644);
+    member.reload(1, RELOADED);
+    assert!(!is_served());
+}
+
+/// Such a reload would leave the open connections without a certificate.
+#[test]
+fn sighup_cannot_start_to_demand_client_certificates() {
+    let member = tls::start("");
+    let settings = "tls_client_ca = '../clients.pem'\ntls_cert";
+    member.configure(1, &member.config(1).replace("tls_cert", settings));
+    member.reload(1, NOT_RELOADED);
+    assert_contains(&member.log(1), "requires a restart");
 }
