@@ -7,6 +7,9 @@ export CARGO_TERM_COLOR=never
 export CARGO_TARGET_DIR=${CARGO_TARGET_DIR:-$PWD/target}
 PATH=$PATH:/usr/sbin:$PWD/target/tools/bin
 
+# An incremental build costs more at first, and CI builds only once.
+[ -z "${CI:-}" ] || export CARGO_INCREMENTAL=0
+
 # The examples depend on `holm` as a user's program does, so they are a separate workspace.
 # Optimizing them would take longer than it saves.
 examples=(--locked --manifest-path examples/Cargo.toml --config 'profile.dev.package."*".opt-level=0')
