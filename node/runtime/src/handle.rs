@@ -18,8 +18,10 @@ pub mod remote;
 pub mod writes;
 
 pub use crate::health::versions::{MemberVersion, Versions};
+pub use crate::state::system::revoked_tokens::{REVOKED_TOKENS_MAX, Reply as RevocationReply};
 pub use admin::backup::BackupStream;
 pub use admin::maintenance::SnapshotReport;
+pub use admin::revocation::NamedTokens;
 pub use admin::verify::{MemberVerdict, StateComparison, Verification};
 pub use builder::NodeBuilder;
 pub use events::Subscription;
@@ -28,6 +30,7 @@ pub use join::access::fetch_access_rules;
 pub use member::Handle;
 pub(crate) use member::WeakHandle;
 pub use member::calls::RpcError;
+pub use member::client_token::{client_token, with_client_token};
 pub(crate) use member::deadline::{Deadline, Effect};
 pub use member::machine_type::Untyped;
 pub use writes::leadership::Leadership;

@@ -6,6 +6,8 @@ use serde::{Deserialize, Serialize};
 
 /// The lowest protocol level of a peer, which is that of 0.1.5 and 0.1.6.
 const OLDEST_PROTOCOL: u8 = 4;
+/// The protocol level of 0.2.0, which replicates the revocation of access tokens.
+pub(crate) const TOKEN_REVOCATION: Capability = Capability::Protocol(5);
 
 /// A feature that not every build has.
 #[derive(Clone, Copy, Debug)]
@@ -49,7 +51,7 @@ impl From<Capability> for Capabilities {
 impl Capabilities {
     /// The capabilities of this build, apart from the application's versions.
     pub(crate) const CURRENT: Self =
-        Self { protocol: 4, extension: Extension::NEWEST as u8, version: 0, automatic_version: 0 };
+        Self { protocol: 5, extension: Extension::NEWEST as u8, version: 0, automatic_version: 0 };
 
     /// Whether this is a release of Holm that can't share a cluster with this one.
     pub(crate) fn is_too_old(self) -> bool {

@@ -3,6 +3,7 @@
 use crate::config::environment::fill_random;
 use base16ct::lower as hex;
 use holm_state::digest;
+use serde::{Deserialize, Serialize};
 use std::fmt;
 use std::str::FromStr;
 use zeroize::Zeroizing;
@@ -22,8 +23,8 @@ pub struct Token(Zeroizing<String>);
 /// The hash of a token, as stored on members: `holm-hash-` followed by the BLAKE2b-256 of the
 /// token's text in hexadecimal. A token has 256 random bits, so a slow password hash would add no
 /// protection.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct TokenHash([u8; 32]);
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct TokenHash(pub(crate) [u8; 32]);
 
 impl Token {
     /// Generates a token from the operating system's random number generator.

@@ -207,7 +207,9 @@ impl Context {
     pub(crate) fn propose_system(&mut self, command: &Command) -> RequestNumber {
         let number = self.next_request_number();
         let body = envelope::Body::System(command.encode());
-        let data = Envelope { boot: self.boot_id, number, dedup: Dedup::Idempotent, body }.encode();
+        let revocations = self.system.revoked_token_count();
+        let dedup = Dedup::Idempotent;
+        let data = Envelope { boot: self.boot_id, number, revocations, dedup, body }.encode();
         self.raft.step(Input::Propose { number, data });
         number
     }

@@ -1,6 +1,7 @@
 //! [`Handle`], which reaches a running member without knowing the type of its state machine.
 
 pub(crate) mod calls;
+pub(crate) mod client_token;
 pub(crate) mod deadline;
 pub(crate) mod machine_type;
 pub(crate) mod sending;

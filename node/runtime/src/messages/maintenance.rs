@@ -65,7 +65,7 @@ mod tests {
         let voter = Capabilities { protocol: 1, extension: 3, version: 7, automatic_version: 7 };
         let own = Capabilities { version: 7, ..Capabilities::CURRENT };
         let voters = vec![((4, 5), voter, Some(9))];
-        let golden = [255, 7, 0, 4, 4, 1, 4, 5, 1, 3, 7, 7, 1, 9];
+        let golden = [255, 7, 0, 5, 4, 1, 4, 5, 1, 3, 7, 7, 1, 9];
         assert_eq!(encode_capabilities(own, &voters), golden[..]);
         assert_eq!(decode_capabilities(&golden), (own, voters));
     }

@@ -23,6 +23,9 @@
 //! valid. The fence precedes the command: the length of the claim's key (u16), the key, and the
 //! claim's fencing token (u64). 3 is a batch of state machine commands (`command_list.rs`).
 //!
+//! Version 3 is written once an access token has been revoked. After the version byte it has the
+//! number of revoked tokens that the proposer knew (u32), and continues like version 2.
+//!
 //! Envelopes of format version 1 can still be read. That format had only state machine commands, so
 //! it has no `body` byte and no `dedup` mode 4 (idempotent).
 
@@ -34,6 +37,7 @@ use holm_raft_core::{Boot, Index, RequestNumber};
 use std::borrow::Borrow;
 
 const VERSION: u8 = 2;
+const VERSION_WITH_REVOCATIONS: u8 = 3;
 /// The format version from before system commands existed.
 const VERSION_WITHOUT_BODY: u8 = 1;
 
@@ -60,6 +64,9 @@ pub(crate) struct Envelope<B = Body> {
     /// `number`, the id identifies the caller that waits for the reply.
     pub(crate) boot: Boot,
     pub(crate) number: RequestNumber,
+    /// The number of revoked access tokens that the proposer knew. The command has no effect if the
+    /// state has more, because it may come from one of those.
+    pub(crate) revocations: u32,
     pub(crate) dedup: Dedup,
     pub(crate) body: B,
 }
@@ -189,7 +196,14 @@ impl<B: Borrow<Body>> Envelope<B> {
     /// a tag for the deduplication mode, the proposer's run id (`boot`) and request number, the
     /// deduplication fields, and the command.
     pub(crate) fn encode_into(&self, bytes: &mut BytesMut) {
-        bytes.put_u8(VERSION);
+        // Until the first revocation, 0.1.6 can read the log.
+        if self.revocations == 0 {
+            bytes.put_u8(VERSION);
+        } else {
+            bytes.put_u8(VERSION_WITH_REVOCATIONS);
+            bytes.put_u32_le(self.revocations);
+        }
+
         bytes.put_u8(match self.body.borrow() {
             Body::Command(_) => BODY_COMMAND,
             Body::System(_) => BODY_SYSTEM,
@@ -232,10 +246,10 @@ impl Envelope {
     /// Returns an upper bound for the encoded size of an envelope with this deduplication mode and
     /// body.
     pub(crate) fn bytes_max(dedup: &Dedup, body: &Body) -> usize {
-        // `HEADER` is three tag bytes, `boot` and `number`. `KEY` is the retention, fingerprint and
-        // length of an idempotency key, the deduplication mode with the most fixed bytes. `FENCE`
-        // is the key length and fencing token of a fenced command.
-        const HEADER: usize = 3 + 8 + 8;
+        // `HEADER` is three tag bytes, `revocations`, `boot` and `number`. `KEY` is the retention,
+        // fingerprint and length of an idempotency key, the deduplication mode with the most fixed
+        // bytes. `FENCE` is the key length and fencing token of a fenced command.
+        const HEADER: usize = 3 + 4 + 8 + 8;
         const KEY: usize = 8 + FINGERPRINT_BYTES + 1;
         const FENCE: usize = 2 + 8;
 
@@ -247,12 +261,16 @@ impl Envelope {
     /// Decodes a command's envelope from a log entry; the module comment has the layout. Returns
     /// `None` if the bytes are malformed or have an unknown version.
     pub(crate) fn decode(mut bytes: Bytes) -> Option<Self> {
-        let body_tag = match bytes.try_get_u8().ok()? {
-            // The old format has no body tag, and holds only state machine commands.
-            VERSION_WITHOUT_BODY => BODY_COMMAND,
-            VERSION => bytes.try_get_u8().ok()?,
+        let version = bytes.try_get_u8().ok()?;
+        let revocations = match version {
+            VERSION_WITHOUT_BODY | VERSION => 0,
+            VERSION_WITH_REVOCATIONS => bytes.try_get_u32_le().ok()?,
             _ => return None,
         };
+
+        // The oldest format has no body tag, and holds only state machine commands.
+        let body_tag =
+            if version == VERSION_WITHOUT_BODY { BODY_COMMAND } else { bytes.try_get_u8().ok()? };
         let dedup_tag = bytes.try_get_u8().ok()?;
         let boot = Boot(bytes.try_get_u64_le().ok()?);
         let number = RequestNumber(bytes.try_get_u64_le().ok()?);
@@ -282,7 +300,7 @@ impl Envelope {
         if matches!(dedup, Dedup::OpensSession { .. }) && body != Body::Command(Bytes::new()) {
             return None;
         }
-        Some(Self { boot, number, dedup, body })
+        Some(Self { boot, number, revocations, dedup, body })
     }
 
     /// Decodes an idempotency key from the front of `bytes`. Returns `None` if the key is truncated
@@ -309,7 +327,7 @@ mod tests {
     }
 
     fn envelope_with(dedup: Dedup, body: Body) -> Envelope {
-        Envelope { boot: Boot(1), number: RequestNumber(2), dedup, body }
+        Envelope { boot: Boot(1), number: RequestNumber(2), revocations: 0, dedup, body }
     }
 
     #[test]
@@ -348,7 +366,7 @@ mod tests {
         for length in 0..bytes.len() {
             assert_eq!(Envelope::decode(bytes.slice(..length)), None, "{length} bytes");
         }
-        for (offset, value) in [(0, 0), (0, 3), (1, 4), (2, 5)] {
+        for (offset, value) in [(0, 0), (0, 4), (1, 4), (2, 5)] {
             let mut changed = bytes.to_vec();
             changed[offset] = value;
             assert_eq!(Envelope::decode(changed.into()), None, "byte {offset} is {value}");
@@ -390,7 +408,13 @@ mod tests {
         let system = envelope_with(Dedup::Idempotent, Body::System(Bytes::from_static(b"own")));
         let second = [&[2, 1, 4][..], &boot_and_number, b"own"].concat();
         assert_eq!(system.encode(), second);
-        assert_eq!(golden(&second), Some(system));
+        assert_eq!(golden(&second), Some(system.clone()));
+        // Version 3: the system command of a proposer that knew five revocations.
+        let after_revocations = Envelope { revocations: 5, ..system };
+        let third = [&[3, 5, 0, 0, 0, 1, 4][..], &boot_and_number, b"own"].concat();
+        assert_eq!(after_revocations.encode(), third);
+        assert_eq!(golden(&third), Some(after_revocations));
+        // Version 2: a batch.
         let batch = [&[2, 3, 0][..], &boot_and_number, b"\x01a\x02bc"].concat();
         let decoded = golden(&batch).unwrap();
         assert_eq!(decoded.body.commands().collect::<Vec<_>>(), [&b"a"[..], b"bc"]);

@@ -205,6 +205,12 @@ impl<S: StateMachine> Replica<S> {
         now: LogTime,
         observe: impl FnMut(&mut Self, &[u8], &S::Reply),
     ) -> Result<ProposalResult<S::Reply>, ReplicaError> {
+        // The proposer may have accepted a token that is revoked by now. It checks again, and
+        // retries.
+        if envelope.revocations < self.system.revoked_token_count() {
+            return Ok(Err(RequestError::Refused));
+        }
+
         if let Body::Batch(_) = envelope.body {
             self.system.record_batch();
         }

@@ -1,6 +1,7 @@
 //! The system state, which Holm replicates beside the application's state machine: one-time
-//! tickets, the keys that seal session tokens, session revocations, and claims (leases on keys).
-//! System commands use the same log and the same snapshots as the application's commands.
+//! tickets, the keys that seal session tokens, session revocations, claims (leases on keys), and
+//! revoked access tokens. System commands use the same log and the same snapshots as the
+//! application's commands.
 //!
 //! Each submodule holds one bounded part of the state. A part expires its items by log time, when
 //! one of its commands or a [`Command::AdvanceClock`] is applied. Items therefore expire at the
@@ -12,18 +13,22 @@ pub(crate) mod expired_tokens;
 pub(crate) mod keys;
 pub(crate) mod previous_run;
 pub(crate) mod records;
+pub(crate) mod revoked_tokens;
 mod shared;
 pub(crate) mod tickets;
 pub(crate) mod wrapping;
 
 pub(crate) use shared::{Isolation, LogPosition, SharedState};
 
+use crate::config::token::TokenHash;
 use bytes::{BufMut, Bytes, BytesMut};
 use claims::ClaimTable;
 use epochs::{EpochTable, Subject};
 use holm_raft_core::{Index, LogTime, bug};
 use keys::KeyTable;
+use revoked_tokens::RevokedTokens;
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
 use tickets::TicketTable;
 
 /// The first byte of an encoded command; the rest is postcard. Append new commands and replies at
@@ -46,6 +51,8 @@ pub(crate) enum Command {
     EvictLargeReplies,
     /// Like `RaiseVersion`, but `on_upgrade` precedes `advance`, which may need its tables.
     SetInitialVersion(u32),
+    /// Revokes these access tokens of the HTTP API.
+    RevokeTokens(BTreeSet<TokenHash>),
 }
 
 /// The reply to a system command. Replies are cached for retries.
@@ -58,6 +65,7 @@ pub(crate) enum Reply {
     Claim(claims::Reply),
     VersionRaised,
     RepliesEvicted,
+    RevokeTokens(revoked_tokens::Reply),
 }
 
 impl Reply {
@@ -68,6 +76,7 @@ impl Reply {
             Self::Ticket(reply) => matches!(reply, Full | Void { .. } | Refused(_)),
             Self::Key(reply) => matches!(reply, keys::Reply::Unknown),
             Self::Revoke(reply) => matches!(reply, epochs::Reply::Full),
+            Self::RevokeTokens(reply) => matches!(reply, revoked_tokens::Reply::Full),
             // A release gets `NotHeld` even if it succeeds.
             Self::Claim(claims::Reply::Granted { .. } | claims::Reply::NotHeld) => false,
             Self::Claim(_) => true,
@@ -114,6 +123,7 @@ pub struct State {
     pub(crate) keys: KeyTable,
     pub(crate) epochs: EpochTable,
     pub(crate) claims: ClaimTable,
+    revoked_tokens: RevokedTokens,
     /// The version of the application's state.
     pub(crate) version: u32,
     /// Whether the log has had a batch of commands.
@@ -137,11 +147,13 @@ const STATE_VERSION: u8 = 5;
 const HAS_BATCHES: u8 = 6;
 const HAS_EVICTIONS: u8 = 7;
 const HAS_INITIAL_VERSION: u8 = 8;
+/// Absent until the first revocation, because 0.1.6 rejects it.
+const REVOKED_TOKENS: u8 = 9;
 
 impl State {
     /// Applies the system command of the log entry at `index`, whose timestamp is `now`. Each
     /// command goes to one table: one-time tickets, session keys, session revocations (`epochs`),
-    /// or claims (leases on keys).
+    /// claims (leases on keys), or revoked access tokens.
     pub(crate) fn apply(&mut self, command: Command, index: Index, now: LogTime) -> Reply {
         match command {
             Command::AdvanceClock => {
@@ -160,6 +172,9 @@ impl State {
                 Reply::Revoke(self.epochs.revoke(subject, index, now, retention_ms))
             }
             Command::Claim(command) => Reply::Claim(self.claims.apply(command, index, now)),
+            Command::RevokeTokens(tokens) => {
+                Reply::RevokeTokens(self.revoked_tokens.revoke(tokens))
+            }
             Command::SetInitialVersion(version) => {
                 self.has_initial_version = true;
                 self.apply(Command::RaiseVersion(version), index, now)
@@ -201,6 +216,7 @@ impl From<State> for Parts {
             keys,
             mut epochs,
             claims,
+            revoked_tokens,
             version,
             has_batches,
             has_evictions,
@@ -224,6 +240,9 @@ impl From<State> for Parts {
         }
         if claims != ClaimTable::default() {
             add(CLAIMS, postcard::to_stdvec(&claims));
+        }
+        if revoked_tokens != RevokedTokens::default() {
+            add(REVOKED_TOKENS, postcard::to_stdvec(&revoked_tokens));
         }
 
         // A flag is a part without bytes.
@@ -257,6 +276,9 @@ impl TryFrom<Parts> for State {
                 KEYS => postcard::from_bytes(&bytes).map(|keys| state.keys = keys),
                 EPOCHS => postcard::from_bytes(&bytes).map(|epochs| state.epochs = epochs),
                 CLAIMS => postcard::from_bytes(&bytes).map(|claims| state.claims = claims),
+                REVOKED_TOKENS => {
+                    postcard::from_bytes(&bytes).map(|tokens| state.revoked_tokens = tokens)
+                }
                 STATE_VERSION => {
                     postcard::from_bytes(&bytes).map(|version| state.version = version)
                 }
@@ -338,6 +360,20 @@ mod tests {
         state.apply(command, Index(3), LogTime(0));
 
         let golden = [2, HAS_INITIAL_VERSION, 0, STATE_VERSION, 1, 2];
+        assert_eq!(postcard::to_stdvec(&state).unwrap(), golden);
+        assert_eq!(postcard::from_bytes::<State>(&golden).unwrap(), state);
+    }
+
+    #[test]
+    fn revoked_tokens_match_golden_bytes() {
+        let command = Command::RevokeTokens([TokenHash([7; 32])].into());
+        let golden = [&[1, 8, 1][..], &[7; 32]].concat();
+        assert_eq!(command.encode(), golden);
+        assert_eq!(Command::decode(&golden), Ok(command.clone()));
+
+        let mut state = State::default();
+        state.apply(command, Index(3), LogTime(0));
+        let golden = [&[1, REVOKED_TOKENS, 33, 1][..], &[7; 32]].concat();
         assert_eq!(postcard::to_stdvec(&state).unwrap(), golden);
         assert_eq!(postcard::from_bytes::<State>(&golden).unwrap(), state);
     }

@@ -25,6 +25,8 @@ pub(crate) struct Proposal {
     /// both.
     pub(crate) command: Arc<(Body, Reservation)>,
     pub(crate) deduplication: Dedup,
+    /// The number of revoked access tokens against which the caller has checked its client.
+    pub(crate) revocations: u32,
     /// The time at which the caller times out.
     pub(crate) deadline: Instant,
     /// If set, the command is appended only while this member is the leader of this term.
@@ -257,7 +259,7 @@ impl Proposals {
 
         let mut first = None;
         let mut callers = Vec::with_capacity(proposals.len());
-        for Proposal { command, deduplication, deadline, reply, .. } in proposals {
+        for Proposal { command, deduplication, revocations, deadline, reply, .. } in proposals {
             let number = cx.next_request_number();
             first.get_or_insert(number);
 
@@ -270,7 +272,7 @@ impl Proposals {
 
             // The boot id and the number let this member find the caller when the entry is applied.
             let (body, _reservation) = &*command;
-            Envelope { boot: cx.boot_id, number, dedup: deduplication, body }
+            Envelope { boot: cx.boot_id, number, revocations, dedup: deduplication, body }
                 .encode_into(&mut buffer);
             cx.raft.step(Input::Propose { number, data: buffer.split().freeze() });
         }

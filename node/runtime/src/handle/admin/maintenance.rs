@@ -1,9 +1,11 @@
 //! Compaction on request ([`Node::snapshot`]), and the task that serves the maintenance calls of
-//! other members: requests for a snapshot, a hash of the state, and the size limits of the store.
+//! other members: requests for a snapshot, a hash of the state, the size limits of the store, and
+//! access tokens.
 
 use super::store_limits::Announcement;
 use crate::StateMachine;
 use crate::cluster::error::Error;
+use crate::config::token::TokenHash;
 use crate::driver::{DriverRequest, IncomingCall, Service};
 use crate::handle::{Handle, Node, RpcError, WeakHandle};
 use crate::messages::control::{Call, CallError};
@@ -57,6 +59,11 @@ pub(crate) enum Request {
     CallsInFlight,
     /// The response is the description of the member's build, a `String`.
     Build,
+    /// The response has the hashes of the member's access tokens with this name, as an
+    /// `Option<Vec<TokenHash>>`.
+    TokenHashes(String),
+    /// The response is whether the member knows that this access token is revoked.
+    IsTokenRevoked(TokenHash),
 }
 
 impl<S: StateMachine> Node<S> {
@@ -116,6 +123,9 @@ impl Handle {
             {
                 proposed = Err(error);
             }
+
+            // The proposal may have taught this member that its client's token is revoked.
+            self.check_client_token()?;
             newest = self.ask_driver(DriverRequest::Snapshot).await??;
         }
 
@@ -138,6 +148,7 @@ impl Handle {
             return self.snapshot().await.map_err(|error| error.to_string());
         }
 
+        self.confirm_client_token_with(to).await?;
         let response = self.call_member(to, Request::Snapshot, REMOTE_SNAPSHOT_TIMEOUT).await;
         explain(response)?
     }
@@ -211,6 +222,10 @@ impl Handle {
                 Ok(Request::CallsInFlight) => encode_response(&calls_in_flight),
                 Ok(Request::Build) => {
                     encode_response(&self.report.read().build.as_deref().unwrap_or_default())
+                }
+                Ok(Request::TokenHashes(name)) => encode_response(&self.token_hashes(&name)),
+                Ok(Request::IsTokenRevoked(token)) => {
+                    encode_response(&self.system.is_token_revoked(&token))
                 }
                 // The empty response means "unsupported". An undecodable request comes from a later
                 // version, and the driver itself responds to `Capabilities`.

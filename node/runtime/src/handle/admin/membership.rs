@@ -293,6 +293,12 @@ impl Handle {
         request: LeaderRequest,
         deadline: &Deadline,
     ) -> Result<LeaderResponse, Error> {
+        // The request is not a command, so the log can't refuse it after a revocation.
+        match self.confirm_client_token(deadline).await {
+            Err(Error::Unavailable { .. }) => return Ok(LeaderResponse::NotStarted),
+            confirmed => confirmed?,
+        }
+
         let (reply, response) = oneshot::channel();
         let attempt = self.attempt_within(deadline);
         self.send_request(DriverRequest::Membership {

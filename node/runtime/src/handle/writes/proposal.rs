@@ -66,6 +66,7 @@ impl Handle {
             let proposal = Proposal {
                 command: Arc::clone(&command),
                 deduplication: dedup.clone(),
+                revocations: self.check_client_token()?,
                 deadline: extended_until,
                 leader_term: self.settings.leader_term,
                 reply: Proposer(reply),
@@ -86,7 +87,8 @@ impl Handle {
                 };
 
             match failure {
-                // This attempt had no effect, for example because there was no leader.
+                // This attempt had no effect, for example because there was no leader, or because
+                // it was made without knowledge of a revoked token.
                 RequestError::Refused => {}
                 RequestError::Unknown if can_retry(&dedup) => *effect = Effect::Possible,
                 // The cache of replies is full. Try once to free space by evicting large replies.

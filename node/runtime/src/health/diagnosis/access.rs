@@ -61,8 +61,7 @@ fn find_different_rules(secured: &Summaries<'_>) -> Option<Problem> {
     Some(Severity::Warning.problem(
         ProblemCode::AccessDiffers,
         format!("the access rules differ between {}", groups.join(" and ")),
-        "give all members the same [[tokens]] and tls_client_ca, and send them SIGHUP; a token is \
-         revoked only once no member lists it",
+        "give all members the same [[tokens]] and tls_client_ca, and send them SIGHUP",
     ))
 }
 

@@ -113,7 +113,9 @@ impl EpochStart {
         let withdrawal = tickets::Command::Withdraw { name, purpose: Vec::new() };
         let body = Body::System(system::Command::Ticket(withdrawal).encode());
         let dedup = Dedup::Idempotent;
-        let data = Envelope { boot: Boot(0), number: RequestNumber(0), dedup, body }.encode();
+        let envelope =
+            Envelope { boot: Boot(0), number: RequestNumber(0), revocations: 0, dedup, body };
+        let data = envelope.encode();
 
         let record = |time| Record { index: start.last.index, time, data: data.clone() };
         self.commands.extend([LogTime(u64::MAX), start.time].map(record));
@@ -192,13 +194,19 @@ impl<S: StateMachine> Replica<S> {
         let Record { index, time, data: mut rest } = epoch;
         while !rest.is_empty() {
             let command = read_record(&mut rest)?;
-            let envelope =
+            let mut envelope =
                 Envelope::decode(Bytes::copy_from_slice(command.data)).ok_or_else(|| {
                     ReplicaError::Command {
                         index: command.index,
                         reason: "unknown format".to_owned(),
                     }
                 })?;
+
+            // The restore's own commands come from no client, so no revocation refuses them.
+            if command.index == index {
+                envelope.revocations = self.system.revoked_token_count();
+            }
+
             // No caller waits for the reply.
             let _ = self.apply(&envelope, command.index, command.time)?;
         }
@@ -245,14 +253,20 @@ fn read_record<'a>(bytes: &mut &'a [u8]) -> Result<Record<&'a [u8]>, ReplicaErro
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::config::token::TokenHash;
     use crate::state::system::SharedState;
     use holm_store::store::{Command, Store};
 
     fn put(index: u64, key: &str) -> Entry {
         let command = Command::Put { key: key.into(), value: Bytes::new(), expect: None };
         let body = Body::Command(postcard::to_stdvec(&command).unwrap().into());
-        let envelope =
-            Envelope { boot: Boot(1), number: RequestNumber(1), dedup: Dedup::None, body };
+        let envelope = Envelope {
+            boot: Boot(1),
+            number: RequestNumber(1),
+            revocations: 0,
+            dedup: Dedup::None,
+            body,
+        };
         let id = EntryId::new(Term(1), Index(index));
         Entry { id, time: LogTime(5), kind: EntryKind::Command, data: envelope.encode() }
     }
@@ -307,8 +321,12 @@ mod tests {
         let mut replica = Replica::new(Store::default(), SharedState::for_test());
         replica.system.apply(system::Command::Ticket(issue), Index(1), LogTime(5));
         assert!(replica.system.freeze().tickets.contains(&name));
+        let revoke = system::Command::RevokeTokens([TokenHash([7; 32])].into());
+        replica.system.apply(revoke, Index(2), LogTime(5));
         let mut bytes = Vec::new();
-        let start = EpochStart::new(None, Vec::new()).without_tickets(&SnapshotMeta::default());
+        let last = EntryId::new(Term(2), Index(100));
+        let meta = SnapshotMeta { last, ..SnapshotMeta::default() };
+        let start = EpochStart::new(None, Vec::new()).without_tickets(&meta);
         start.write(&mut bytes).unwrap();
         replica.restore(&bytes, Index(100), LogTime(5)).unwrap();
         let after = replica.system.with_state(|state, at| (state.tickets.count(), at.time));

@@ -127,7 +127,8 @@ impl<S: StateMachine> AnyHarness for Harness<S> {
             Payload::RaiseVersion(version) => system(system::Command::RaiseVersion(*version)),
         };
 
-        let envelope = Envelope { boot: Boot(1), number: RequestNumber(1), dedup, body };
+        let envelope =
+            Envelope { boot: Boot(1), number: RequestNumber(1), revocations: 0, dedup, body };
         match self.strictly(|replica| replica.apply(&envelope, at.index, log_time(at)))? {
             Ok(ProposalOutput::Applied(Applied { reply, index })) => {
                 let reply = self.0.layout_at(at.index).run(|| codec::encode(&reply, Vec::new()))?;

@@ -34,7 +34,7 @@ fn add(number: i64, name: &'static str) -> Envelope {
     let command = Bytes::from(postcard::to_stdvec(&number).unwrap());
     let dedup = Dedup::Keyed(idempotency_key(Bytes::from(name), &command, 1000));
     let body = Body::Command(command);
-    Envelope { boot: Boot(1), number: RequestNumber(1), dedup, body }
+    Envelope { boot: Boot(1), number: RequestNumber(1), revocations: 0, dedup, body }
 }
 
 fn sum_replica(sum: i64) -> Replica<Sum> {
@@ -155,6 +155,7 @@ fn snapshot_includes_system_state() {
     let envelope = |command: system::tickets::Command| Envelope {
         boot: Boot(1),
         number: RequestNumber(1),
+        revocations: 0,
         dedup: Dedup::Idempotent,
         body: Body::System(system::Command::Ticket(command).encode()),
     };
@@ -176,6 +177,7 @@ fn system_command_key_cannot_be_reused() {
     let envelope = |dedup, body| Envelope {
         boot: Boot(1),
         number: RequestNumber(1),
+        revocations: 0,
         dedup: Dedup::Keyed(dedup),
         body,
     };
@@ -202,7 +204,7 @@ fn snapshot_matches_golden_bytes() {
     };
     let in_session = |dedup, body: &'static [u8]| {
         let body = Body::Command(Bytes::from_static(body));
-        Envelope { boot: Boot(1), number: RequestNumber(1), dedup, body }
+        Envelope { boot: Boot(1), number: RequestNumber(1), revocations: 0, dedup, body }
     };
     let position = SessionPosition { session: Index(4), number: 1, acknowledged: 0 };
     let opens = in_session(Dedup::OpensSession { retention: 100 }, b"");

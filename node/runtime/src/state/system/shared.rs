@@ -5,11 +5,12 @@ use super::epochs::Subject;
 use super::expired_tokens::{DatedToken, ExpiredTokens};
 use super::previous_run::PreviousRun;
 use super::{Command, Reply, State};
-use crate::cluster::capabilities::{Capabilities, Capability};
+use crate::cluster::capabilities::{Capabilities, Capability, TOKEN_REVOCATION};
 use crate::cluster::id::ClusterId;
 use crate::cluster::member_info::{public_epoch, recovery_count};
 use crate::config::access::{AccessRules, SharedAccessRules};
 use crate::config::environment::{Clock, Entropy};
+use crate::config::token::TokenHash;
 use crate::health::access::AccessSummary;
 use crate::state::capacity::Capacity;
 use crate::state::retries::RetryCache;
@@ -46,6 +47,10 @@ pub struct SharedState {
     last_write: AtomicU64,
     /// Notified when the state or the secrets change.
     changed: Notify,
+    /// A copy of the number of revoked access tokens, which saves each command and request a lock.
+    revoked_token_count: AtomicU32,
+    /// Notified when that number changes.
+    tokens_revoked: Notify,
     /// Notified when the published status changes.
     pub(crate) status_changed: Notify,
     clock: Arc<dyn Clock>,
@@ -131,6 +136,8 @@ impl SharedState {
             last_write: AtomicU64::new(0),
             common_version: AtomicU32::new(0),
             changed: Notify::new(),
+            revoked_token_count: AtomicU32::new(0),
+            tokens_revoked: Notify::new(),
             status_changed: Notify::new(),
             clock,
             secrets: RwLock::new(None),
@@ -212,6 +219,36 @@ impl SharedState {
         self.access_rules.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    pub(crate) fn revoked_token_count(&self) -> u32 {
+        self.revoked_token_count.load(Ordering::Acquire)
+    }
+
+    /// Returns whether this member has applied the revocation of an access token. If not, its state
+    /// has nothing that was written after such a revocation.
+    pub fn is_token_revoked(&self, token: &TokenHash) -> bool {
+        self.revoked_token_count() > 0 && self.read().state.revoked_tokens.contains(token)
+    }
+
+    /// Waits until [`is_token_revoked`](Self::is_token_revoked) holds.
+    pub async fn wait_until_token_revoked(&self, token: &TokenHash) {
+        loop {
+            // A notification is received from the moment at which this future is created.
+            let revoked = self.tokens_revoked.notified();
+            if self.is_token_revoked(token) {
+                return;
+            }
+            revoked.await;
+        }
+    }
+
+    /// Publishes the number of tokens that `state` has revoked. Call it under the write lock.
+    fn publish_revocations(&self, state: &State) {
+        let count = state.revoked_tokens.count();
+        if self.revoked_token_count.swap(count, Ordering::AcqRel) != count {
+            self.tokens_revoked.notify_waiters();
+        }
+    }
+
     /// Records the epoch of this member's cluster configuration.
     pub(crate) fn set_epoch(&self, epoch: Epoch) {
         self.epoch.store(epoch.0, Ordering::Relaxed);
@@ -272,7 +309,8 @@ impl SharedState {
 
     /// Returns the capabilities that the applied state requires of every member.
     pub(crate) fn in_use(&self) -> Capabilities {
-        Capability::AutomaticVersion(self.version()).into()
+        let version = Capabilities::from(Capability::AutomaticVersion(self.version()));
+        if self.revoked_token_count() > 0 { version.union(TOKEN_REVOCATION) } else { version }
     }
 
     /// Records that the log has a batch of commands. Only the first call takes the write lock.
@@ -478,6 +516,7 @@ impl SharedState {
     pub(crate) fn apply(&self, command: Command, index: Index, time: LogTime) -> Reply {
         let mut current = self.write();
         let reply = current.state.apply(command, index, time);
+        self.publish_revocations(&current.state);
         self.update_position(&mut current, LogPosition { index, time });
         drop(current);
 
@@ -502,6 +541,7 @@ impl SharedState {
 
         let mut current = self.write();
         current.state = state;
+        self.publish_revocations(&current.state);
         self.update_position(&mut current, LogPosition { index, time });
         drop(current);
 

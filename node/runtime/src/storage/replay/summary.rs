@@ -65,6 +65,7 @@ impl EntrySummary {
             Command::AdvanceClock => "advance_clock",
             Command::EvictLargeReplies => "evict_replies",
             Command::Revoke(_) => "revoke_sessions",
+            Command::RevokeTokens(_) => "revoke_tokens",
             Command::Ticket(tickets::Command::Issue { purpose, .. }) if is_record(&purpose) => {
                 "record"
             }
