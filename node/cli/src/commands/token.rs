@@ -1,10 +1,14 @@
-//! `holm token`: creates access tokens for the HTTP API.
+//! `holm token`: creates and revokes access tokens for the HTTP API.
 
-use super::{Failure, print};
+use super::client::fetch_json;
+use super::{ClientArgs, Failure, block_on, print, print_error};
+use crate::client::{ClientRequest, percent_encode};
+use axum::http::Method;
 use clap::{Args, Subcommand};
 use holm_runtime::config::access_settings::token_entry;
 use holm_server::setup::write_new;
-use holm_server::web::access::{Grant, InvalidGrant, Token, TokenRole};
+use holm_server::web::access::{Grant, InvalidGrant, Token, TokenHash, TokenRole};
+use serde::Deserialize;
 use std::path::PathBuf;
 use zeroize::Zeroizing;
 
@@ -15,6 +19,26 @@ pub(super) enum TokenAction {
     /// Create a token, and print its entry for the members' configuration files
     #[command(after_help = EXAMPLES)]
     New(NewArgs),
+    /// Revoke a token on all members, permanently
+    #[command(after_help = REVOKE_EXAMPLES)]
+    Revoke(Box<RevokeArgs>),
+}
+
+#[derive(Args)]
+pub(super) struct RevokeArgs {
+    /// Name of the token in the members' configuration files, or its hash
+    #[arg(value_name = "NAME", value_parser = parse_name_or_hash)]
+    name: String,
+    #[command(flatten)]
+    client_args: ClientArgs,
+}
+
+#[derive(Deserialize)]
+struct Revocation {
+    /// The hashes of the revoked tokens.
+    revoked: Vec<String>,
+    /// The members that did not report their tokens.
+    unchecked: Vec<u64>,
 }
 
 #[derive(Args)]
@@ -47,9 +71,42 @@ Examples:
 Append the printed entry to each member's configuration file. The entry holds only the token's hash;
 the token itself is shown once.";
 
-/// Generates a token, prints it or writes it to `--out`, and prints its `[[tokens]]` entry.
+const REVOKE_EXAMPLES: &str = "\
+Examples:
+  holm token revoke alice
+  holm token revoke admin --token-file new-admin.token
+
+This needs an admin token other than the revoked one. Afterwards, remove the token's entry from the
+members' configuration files, or replace it with a new token under the same name.";
+
+/// Runs a `holm token` command.
 pub(super) fn run(action: &TokenAction) -> Result<(), Failure> {
-    let TokenAction::New(NewArgs { name, role, prefix, courier, out }) = action;
+    match action {
+        TokenAction::New(args) => create(args),
+        TokenAction::Revoke(args) => block_on(revoke(args)),
+    }
+}
+
+/// Revokes the tokens with a name, and prints their hashes.
+async fn revoke(RevokeArgs { name, client_args }: &RevokeArgs) -> Result<(), Failure> {
+    let path = format!("/v1/tokens/{}", percent_encode(name));
+    let request = ClientRequest::idempotent(Method::DELETE, path, "");
+    let Revocation { revoked, unchecked } = fetch_json(client_args, &request).await?;
+
+    for hash in revoked {
+        print(format!("{hash} is revoked on all members\n").as_bytes())?;
+    }
+    for id in unchecked {
+        print_error(&format!(
+            "member {id} did not report its tokens; if its file has another hash for `{name}`, \
+             revoke that hash too"
+        ));
+    }
+    Ok(())
+}
+
+/// Generates a token, prints it or writes it to `--out`, and prints its `[[tokens]]` entry.
+fn create(NewArgs { name, role, prefix, courier, out }: &NewArgs) -> Result<(), Failure> {
     let grant = Grant::new(*role, prefix.clone(), courier.clone());
     let grant = grant.map_err(|InvalidGrant { problem, hint }| format!("{problem}; {hint}"))?;
 
@@ -85,6 +142,13 @@ fn parse_prefix(text: &str) -> Result<String, String> {
         return Err(hint.into());
     }
     Ok(text.into())
+}
+
+fn parse_name_or_hash(text: &str) -> Result<String, String> {
+    if text.parse::<TokenHash>().is_ok() {
+        return Ok(text.into());
+    }
+    parse_name(text).map_err(|expected| format!("{expected}, or a token's hash (holm-hash-…)"))
 }
 
 fn parse_name(text: &str) -> Result<String, String> {

@@ -1,5 +1,5 @@
 //! The routes that do not depend on the state machine: members, snapshots, claims, session keys,
-//! monitoring and the web page.
+//! access tokens, monitoring and the web page.
 
 pub(super) mod claims;
 pub(super) mod members;
@@ -7,6 +7,7 @@ pub(super) mod monitoring;
 mod rendezvous;
 mod session_keys;
 mod snapshots;
+mod tokens;
 
 use super::{App, history, page};
 use axum::routing::{MethodRouter, delete, get, post};
@@ -24,6 +25,7 @@ pub(super) fn routes() -> Vec<(&'static str, MethodRouter<App>)> {
         ("/v1/transfer", post(members::transfer)),
         ("/v1/session-keys", get(session_keys::list).post(session_keys::rotate)),
         ("/v1/session-keys/{key}", delete(session_keys::revoke)),
+        ("/v1/tokens/{name}", delete(tokens::revoke)),
         ("/v1/status", get(monitoring::status)),
         ("/v1/cluster", get(monitoring::cluster)),
         ("/v1/history", get(history::samples)),

@@ -298,11 +298,12 @@ fn forwarded_grant(request: &Request) -> Option<&Grant> {
 }
 
 impl Problem {
-    /// Builds the 401 response for a missing or unknown token.
+    /// Builds the 401 response for a missing, unknown or revoked token.
     pub(super) fn unauthorized(denied: Denied) -> Self {
         let detail = match denied {
             Denied::Missing => "the request has no token",
             Denied::Unknown => "this member does not know the token",
+            Denied::Revoked => "the token is revoked",
         };
         let hint = "send `Authorization: Bearer TOKEN` (on the command line: --token-file); \
                     `holm token new` generates a token and the entry for [[tokens]] in the \

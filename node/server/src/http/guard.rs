@@ -3,19 +3,24 @@
 //!
 //! A request may wait for its body, for the cluster and for a slow reader. Its token must stay
 //! valid, with the same permissions, through all of these waits.
+//!
+//! A member that lags may admit a token that the cluster has revoked. A read is therefore checked
+//! again once it has its result: a state with later data also has the revocation. A write carries
+//! its token to the node, which checks it for each attempt.
 
 use super::budget::SMALL_BYTES_MAX;
 use super::gate::Operation;
 use super::quotas::check_key_quota;
-use super::{App, Gate, body, data_routes, route_label};
+use super::{App, body, data_routes, route_label};
 use crate::http::headers::{CommonHeaders, Header};
-use crate::web::access::{Grant, RequiredAccess, Tokens};
+use crate::web::access::{Denied, Grant, RequiredAccess, TokenHash, Tokens, bearer_hash};
 use crate::web::response::Problem;
 use axum::body::{Body, Bytes, HttpBody};
 use axum::extract::{MatchedPath, Request, State};
 use axum::http::{HeaderValue, StatusCode};
 use axum::middleware::Next;
 use axum::response::Response;
+use holm_runtime::handle::with_client_token;
 use hyper::body::{Frame, SizeHint};
 use std::pin::{Pin, pin};
 use std::sync::Arc;
@@ -40,8 +45,12 @@ pub(super) async fn guarded<'a, F: Future<Output = Result<Response, Problem>>>(
     };
 
     // The watch starts first, so that it can't miss a reload during the admission.
-    let mut token = TokenWatch::start(&app.gate, &headers, operation.access);
-    let grant = app.gate.admit(request, &mut headers, operation)?;
+    let mut token = TokenWatch::start(app, &headers, operation.access);
+    let admission = app.gate.admit(request, &mut headers, operation);
+
+    // A revoked token gets 401, whatever its role would allow.
+    token.check()?;
+    let grant = admission?;
     if let Some(route) = route {
         data_routes::check(app, request.method(), request.uri(), route).await?;
     }
@@ -61,7 +70,8 @@ pub(super) async fn guarded<'a, F: Future<Output = Result<Response, Problem>>>(
     token.check()?;
 
     // The future is pinned here, because `select!` would otherwise copy it.
-    let handling = pin!(handler(Admitted { request, headers, grant, body }));
+    let admitted = Admitted { request, headers, grant, body };
+    let handling = pin!(with_client_token(token.hash, handler(admitted)));
     let outcome = tokio::select! {
         biased;
         result = handling => token.check().map(|()| result),
@@ -120,25 +130,36 @@ fn unknown_outcome_error() -> Problem {
     Problem::new(StatusCode::GATEWAY_TIMEOUT, "unknown outcome", detail, hint)
 }
 
-/// Detects that a reload has revoked the token of one request, or changed its permissions.
+/// Detects that the cluster has revoked the token of one request, or that a reload has removed the
+/// token or changed its permissions.
 struct TokenWatch {
+    app: App,
     /// The accepted tokens when the request arrived.
     initial: Arc<Tokens>,
     current: watch::Receiver<Arc<Tokens>>,
     authorization: Option<HeaderValue>,
+    /// The token's hash, unless the route is public or the request has no token.
+    hash: Option<TokenHash>,
     required: RequiredAccess,
 }
 
 impl TokenWatch {
-    fn start(gate: &Gate, headers: &CommonHeaders, required: RequiredAccess) -> Self {
-        let current = gate.watch_tokens();
+    fn start(app: &App, headers: &CommonHeaders, required: RequiredAccess) -> Self {
+        let current = app.gate.watch_tokens();
         let initial = Arc::clone(&current.borrow());
         let authorization = headers.get(Header::Authorization).cloned();
-        Self { initial, current, authorization, required }
+
+        let needed = authorization.as_ref().filter(|_| required != RequiredAccess::Public);
+        let hash = needed.and_then(|header| bearer_hash(header.as_bytes()));
+        Self { app: Arc::clone(app), initial, current, authorization, hash, required }
     }
 
     /// Fails unless the token has the same permissions as when the request arrived.
     fn check(&self) -> Result<(), Problem> {
+        if self.hash.is_some_and(|hash| self.app.node.system().is_token_revoked(&hash)) {
+            return Err(Problem::unauthorized(Denied::Revoked));
+        }
+
         let current = self.current.borrow();
         if Arc::ptr_eq(&current, &self.initial) || self.required == RequiredAccess::Public {
             return Ok(());
@@ -154,12 +175,25 @@ impl TokenWatch {
 
     /// Waits until [`Self::check`] fails, and returns its error.
     async fn revoked(&mut self) -> Problem {
-        while self.current.changed().await.is_ok() {
+        loop {
+            let revocation = async {
+                match &self.hash {
+                    Some(hash) => self.app.node.system().wait_until_token_revoked(hash).await,
+                    None => std::future::pending().await,
+                }
+            };
+
+            // The gate outlives this watch, so the channel never closes.
+            tokio::select! {
+                biased;
+                _ = self.current.changed() => {}
+                () = revocation => {}
+            }
+
             if let Err(refusal) = self.check() {
                 return refusal;
             }
         }
-        std::future::pending().await
     }
 
     /// Keeps checking the token while a large response, such as a backup, is being sent.

@@ -11,7 +11,7 @@ use std::sync::LazyLock;
 /// The document's skeleton, with the components shared by all operations.
 const BASE: &str = include_str!("openapi/base.json");
 /// One fragment per group of routes. Each fragment has `paths`, and may have `schemas`.
-const PARTS: [&str; 10] = [
+const PARTS: [&str; 11] = [
     include_str!("openapi/backup.json"),
     include_str!("openapi/commands.json"),
     include_str!("openapi/counters.json"),
@@ -22,6 +22,7 @@ const PARTS: [&str; 10] = [
     include_str!("openapi/rendezvous.json"),
     include_str!("openapi/session_keys.json"),
     include_str!("openapi/status.json"),
+    include_str!("openapi/tokens.json"),
 ];
 /// The operations that can grow the store, by method and route pattern.
 const GROWING: [(&str, &str); 5] = [

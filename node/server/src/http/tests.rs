@@ -18,6 +18,7 @@ mod prefixes;
 mod schemas;
 mod session_keys;
 mod storage;
+mod tokens;
 mod ttls;
 
 use super::*;

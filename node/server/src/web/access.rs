@@ -105,6 +105,8 @@ pub(crate) enum Denied {
     Missing,
     /// The request's token is unknown.
     Unknown,
+    /// The cluster has revoked the request's token.
+    Revoked,
 }
 
 impl Tokens {
@@ -157,7 +159,7 @@ impl Tokens {
     pub(crate) fn check_reload(&self, new: &Self) -> Result<(), String> {
         if new.is_empty() && !self.is_empty() {
             return Err(
-                "removing the last token would give every client the admin role; to revoke \
+                "removing the last token would give every client the admin role; to remove \
                         the token, add another one (`holm token new`) and reload again"
                     .into(),
             );
@@ -190,7 +192,7 @@ impl Tokens {
         }
 
         let authorization = authorization.ok_or(Denied::Missing)?;
-        let hash = parse_bearer(authorization).map(TokenHash::from_token).ok_or(Denied::Unknown)?;
+        let hash = bearer_hash(authorization).ok_or(Denied::Unknown)?;
 
         // The loop never exits early, so that its duration reveals nothing about the token.
         let mut matching = None;
@@ -229,6 +231,11 @@ impl FromStr for Role {
 pub(crate) fn private_idempotency_key(authorization: &[u8], key: &[u8]) -> String {
     let token = parse_bearer(authorization).unwrap_or_default();
     hex::encode_string(&digest::hash_parts(&[b"holm private key", token, key]))
+}
+
+/// Returns the hash of the token in a header value of the form `Bearer TOKEN`.
+pub(crate) fn bearer_hash(header: &[u8]) -> Option<TokenHash> {
+    parse_bearer(header).map(TokenHash::from_token)
 }
 
 /// Extracts the token from a header value of the form `Bearer TOKEN`.

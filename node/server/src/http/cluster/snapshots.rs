@@ -11,6 +11,7 @@ use axum::extract::{RawQuery, State};
 use axum::http::header::CONTENT_TYPE;
 use axum::http::{HeaderMap, HeaderValue, StatusCode};
 use axum::response::{IntoResponse, Response};
+use futures_util::future::join_all;
 use holm_runtime::Error;
 use holm_runtime::StateComparison;
 use holm_runtime::handle::BackupStream;
@@ -20,7 +21,6 @@ use serde_json::json;
 use std::collections::BTreeSet;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
-use tokio::task::JoinSet;
 
 /// Handles `POST /v1/snapshot`: takes a snapshot on all data members concurrently, or on the member
 /// `node`. Returns each member's report or error, and 409 if no member has succeeded.
@@ -36,14 +36,14 @@ pub(crate) async fn take(
     input::require_empty_body(body)?;
     let ids = select_members(&app, &query)?;
 
-    // Dropping the set cancels the tasks, so an abandoned request starts no further snapshots.
-    let mut tasks = JoinSet::new();
-    for id in ids {
-        let node = app.node_with_timeout(timeout).into_owned();
-        tasks.spawn(async move { (id, node.snapshot_on(id).await) });
+    // The calls run in the request's task, which has the client's token.
+    let node = app.node_with_timeout(timeout);
+    let mut calls = Vec::new();
+    for id in &ids {
+        calls.push(node.snapshot_on(*id));
     }
-    let mut results = tasks.join_all().await;
-    results.sort_by_key(|(id, _)| *id);
+    let outcomes = join_all(calls).await;
+    let results: Vec<_> = ids.into_iter().zip(outcomes).collect();
 
     if let Some((id, Err(error))) = results.first()
         && results.iter().all(|(_, result)| result.is_err())

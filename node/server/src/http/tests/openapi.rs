@@ -238,6 +238,7 @@ async fn stateful_statuses(nodes: &Nodes, path: &str, method: &str) -> BTreeSet<
     }
     statuses.extend(members::special_statuses(&router, path, method, REUSED).await);
     statuses.extend(session_keys::special_statuses(&router, path, method).await);
+    statuses.extend(tokens::special_statuses(path).await);
     statuses.extend(storage::special_statuses(path, method).await);
     if ["/v1/snapshot", "/v1/verify"].contains(&path) {
         statuses.insert(permissions::status_of_revoked_request(method, path).await);

@@ -154,6 +154,7 @@ const DECISIONS: &[(&str, &str)] = &[
     ("GET /v1/session-keys", "rwa"),
     ("POST /v1/session-keys", "a"),
     ("DELETE /v1/session-keys/{key}", "a"),
+    ("DELETE /v1/tokens/{name}", "a"),
     ("GET /v1/status", "rwaRWF"),
     ("GET /v1/cluster", "rwaRWF"),
     ("GET /v1/history", "rwaRWF"),
