@@ -23,6 +23,7 @@ mod locks;
 mod log;
 #[cfg(test)]
 mod manual;
+mod mark_new;
 mod members;
 mod output;
 mod recover;
@@ -113,6 +114,7 @@ fn run(command: Command) -> Result<ExitCode, Failure> {
         Command::Topology(args) => block_on(topology::run(&args)),
         Command::ManPages { dir } => Ok(clap_mangen::generate_to(Cli::command(), dir)?),
         Command::Init(args) => init::run(&args),
+        Command::MarkNew(args) => mark_new::run(&args),
         Command::Keygen(args) => keygen::run(&args),
         Command::Token { action } => token::run(&action),
         Command::Cert(action) => cert::run(&action),
@@ -220,6 +222,9 @@ enum Command {
     #[cfg(unix)]
     #[command(after_help = install::EXAMPLES)]
     Install(install::InstallArgs),
+    /// Mark a member's empty data directory for the first start of a new cluster
+    #[command(after_help = mark_new::EXAMPLES)]
+    MarkNew(mark_new::MarkNewArgs),
     /// Generate a key pair for a member or courier, or a shared secret
     #[command(after_help = keygen::EXAMPLES)]
     Keygen(keygen::KeygenArgs),

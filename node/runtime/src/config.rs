@@ -7,6 +7,7 @@ pub mod activity;
 pub(crate) mod blocking;
 pub(crate) mod custom_resources;
 pub mod environment;
+pub mod mark;
 pub mod metrics;
 pub mod secrets;
 pub mod security;
@@ -108,6 +109,10 @@ pub struct Config {
     pub allow_memory_majority: bool,
     /// Whether a member with empty storage bootstraps a cluster or waits to be added to one.
     pub start: Start,
+    /// The member's directory, if this configuration was read from one. With
+    /// [`form_if_new`](crate::NodeBuilder::form_if_new), such a member forms a cluster only with
+    /// the mark that [`Config::init`] has left there. Default: `None`, which needs no mark.
+    pub directory: Option<PathBuf>,
     /// The interval of the Raft timer, at least 1 ms. Default: 10 ms.
     pub tick: Duration,
     /// The minimum election timeout, in ticks. Each timeout is randomized between this value and
@@ -252,6 +257,7 @@ impl Config {
             storage: Storage::Memory,
             allow_memory_majority: false,
             start: Start::Join,
+            directory: None,
             tick: Duration::from_millis(10),
             election_ticks: 15,
             heartbeat_ticks: 3,

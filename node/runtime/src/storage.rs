@@ -16,6 +16,7 @@ pub(crate) mod island;
 pub(crate) mod joined;
 pub(crate) mod known_cluster;
 pub(crate) mod links;
+pub mod mark;
 mod marker;
 pub(crate) mod member_files;
 pub mod open;

@@ -35,6 +35,8 @@ pub struct ServeConfig {
     pub node: u64,
     /// The storage for the log and the snapshots.
     pub storage: Storage,
+    /// The directory of the configuration file, in which `holm init` marks the member as new.
+    pub directory: Option<PathBuf>,
     /// Whether a cluster may be formed although a majority of voters use in-memory storage.
     pub allow_memory_majority: bool,
     /// The `host:port` on which peer connections are accepted, or `None` if this member only dials.
@@ -123,6 +125,7 @@ impl ServeConfig {
                 holm_runtime::Storage::Disk(path) => Storage::Directory(path),
                 holm_runtime::Storage::Memory => Storage::Memory,
             },
+            directory: None,
             allow_memory_majority: settings.allow_memory_majority,
             listen: with_default_port("listen", settings.listen.as_deref(), MEMBER_PORT)?,
             serving,
@@ -234,6 +237,7 @@ fn load_with_auth(
     let result = Settings::parse(&text, directory, overrides, http).and_then(|mut settings| {
         settings.auth = auth.or(settings.auth);
         let WithCertificates { config, certificates } = ServeConfig::from_settings(&settings)?;
+        let config = ServeConfig { directory: Some(directory.into()), ..config };
         let options = HttpOptions::from_settings(&settings, &config, certificates)?;
         Ok((config, options))
     });

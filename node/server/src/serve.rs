@@ -14,7 +14,7 @@ use crate::member_thread::{MemberThread, ThreadLayout};
 use crate::signals::{Control, drain_timeout};
 use crate::store_limit::StoreLimit;
 use crate::systemd;
-use holm_runtime::cluster::topology::{FileError, Topology};
+use holm_runtime::cluster::topology::FileError;
 use holm_runtime::config;
 use holm_runtime::config::stop::Stop;
 use holm_runtime::config::{Config, Listen, Start};
@@ -32,8 +32,6 @@ use tokio::net::TcpListener;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 
-/// The interval at which the membership is compared with the topology file.
-const TOPOLOGY_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// The number of election timeouts that a shutdown reserves for the leadership transfer.
 const TRANSFER_ELECTION_TIMEOUTS: u32 = 2;
 
@@ -66,7 +64,8 @@ pub enum Bootstrap {
     Never,
     /// `--bootstrap`: the member fails if the cluster exists.
     Always,
-    /// `--bootstrap-if-empty`: if the cluster exists, the member resumes or waits to be added.
+    /// `--bootstrap-if-empty`: the member needs the mark of a new cluster, and otherwise resumes or
+    /// waits to be added.
     IfEmpty,
     /// `--dev`: the member resumes, or forms its cluster without listening for an existing one.
     Development,
@@ -135,7 +134,6 @@ async fn run_member(
     let has_tls = config.serving.tls.is_some();
     let routing = config.serving.points.clone();
     let mut config = config.into_config(bootstrap.start());
-    let topology = config.topology.clone();
     let storage = config.storage.clone();
 
     // During a shutdown, the requests in flight must leave time for the leadership transfer.
@@ -180,37 +178,10 @@ async fn run_member(
             served = serve_http(server, listener, &thread, http_options.thread_layout) => served,
             never = end_long_polls(&control, &http_routes) => match never {},
             never = store_limit.enforce(&node, admin.gate.slots()) => match never {},
-            never = warn_of_unlisted_member(&node, &topology), if bootstrap_if_empty => {
-                match never {}
-            }
         }
     };
     let load = || Some(load_config().map(|options| options.admin));
     admin.supervise(node.handle(), &control, drain_timeout, serving, load).await
-}
-
-/// Warns once the cluster has a member that `topology` lacks. A bootstrap waits only for the listed
-/// members, so such a member prevents a second cluster only while it can dial them.
-async fn warn_of_unlisted_member(node: &Node<Store>, topology: &Topology) -> Infallible {
-    let mut status = node.status();
-    let is_unlisted = |id: &u64| topology.member(*id).is_none();
-    let id = loop {
-        // A new member passes through old configurations, so only a second look counts.
-        let _ =
-            status.wait_for(|status| status.members.iter().any(|it| is_unlisted(&it.node))).await;
-        tokio::time::sleep(TOPOLOGY_CHECK_INTERVAL).await;
-        if let Some(id) = status.borrow().members.iter().map(|member| member.node).find(is_unlisted)
-        {
-            break id;
-        }
-    };
-
-    tracing::warn!(
-        "the topology file lacks member {id}, so the listed members would form a second cluster if \
-         all of them lost their data while it is unreachable; run `holm topology --update`, or \
-         remove --bootstrap-if-empty"
-    );
-    std::future::pending().await
 }
 
 /// Opens the node, or returns `None` if shutdown is requested first. A member with a corrupt log
@@ -367,6 +338,7 @@ impl ServeConfig {
     pub fn into_config(self, start: Start) -> Config {
         let mut config = Config::new(self.cluster, self.node, self.topology, self.security);
         config.start = start;
+        config.directory = self.directory;
         config.listen = self.listen.map(Listen::Address);
         config.storage = match self.storage {
             Storage::Memory => config::Storage::Memory,

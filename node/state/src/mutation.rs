@@ -119,6 +119,8 @@ holm_raft_core::mutations! {
     TopologyFileIgnored,
     /// A member that may have lost its disk forms a cluster at once.
     FormsWithoutListening,
+    /// A member that has lost its disk forms a cluster without the mark of a new one.
+    FormsWithoutMark,
     /// A member forms a cluster although an unlisted member of an existing one has dialled it.
     FormationIgnoresStrangers,
     /// A member looks for other clusters only at the addresses of its own members.
@@ -236,8 +238,6 @@ holm_raft_core::mutations! {
     RewindFromLaterSnapshot,
     /// A rewind takes every entry of the log for committed.
     RewindToUncommitted,
-    /// A restore is refused unless it names every member of the topology.
-    RestoreNeedsAllMembers,
     /// `Node::backup_to` returns the index after that of its file.
     BackupReportsNextIndex,
     /// A backup omits the table of idempotency keys.

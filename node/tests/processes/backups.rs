@@ -123,11 +123,10 @@ fn invalid_restore_changes_nothing() {
     assert_refused("good --of lagoon", "is of cluster \"local\", not of \"lagoon\"");
     assert_refused("good --config node2/holm.toml", "in use");
     cluster.holm(1, "restore good --config nowhere.toml").fails(2, "cannot be read");
-    // If only some members are restored, the output lists the others.
-    let partial = cluster.holm(2, "restore good --config node2/holm.toml").ok();
-    assert_contains(&partial, "add them once the cluster is running: 1, 3");
-    cluster.restart(2);
-    assert_eq!(cluster.hits(2), 5);
+
+    // The same command on the other machines would create two more clusters.
+    cluster.holm(2, "restore good --config node2/holm.toml").fails(1, "also has members 1, 3");
+    assert!(is_empty(&cluster, 2));
 }
 
 /// Starts a mock server that responds to each request with the next body. The `Content-Length`

@@ -93,3 +93,31 @@ fn data_of_earlier_cluster_is_named_and_not_retried() {
     let data = earlier.data_of(1).display().to_string();
     serve.args(["--data-dir", &data]).fails(2, &format!("data_dir {data} does not match"));
 }
+
+#[test]
+fn mark_new_refuses_any_trace_of_a_cluster() {
+    let (cluster, _) = member_with_state_directory();
+    let mark_new = || cluster.holm(1, "mark-new --config node1/holm.toml");
+    mark_new().fails(1, "holds this member's data");
+    mark_new().arg("--data-dir=empty").fails(2, "holds this member's files");
+
+    for trace in ["joined", "cluster-exists-2", "rescued-1.backup"] {
+        fs::remove_dir_all(cluster.data_of(1)).unwrap();
+        fs::create_dir(cluster.data_of(1)).unwrap();
+        fs::write(cluster.data_of(1).join(trace), "").unwrap();
+        mark_new().fails(1, "has recorded that the cluster exists");
+    }
+
+    cluster.holm(1, "restore file --stage --config node1/holm.toml").ok();
+    mark_new().fails(1, "holds a staged backup");
+    assert!(!cluster.data_of(1).join("new-cluster").exists());
+}
+
+#[test]
+fn mark_new_leaves_no_second_mark() {
+    let cluster = TestCluster::new(1, "");
+    cluster.holm(1, "mark-new --config node1/holm.toml --data-dir volume").ok();
+
+    assert!(cluster.path("volume/new-cluster").exists());
+    assert_eq!(fs::read_dir(cluster.data_of(1)).unwrap().count(), 0);
+}

@@ -57,7 +57,8 @@ fn init_writes_valid_private_files() {
     let mut expected = BTreeSet::from([("new".into(), 0o700), ("new/topology.toml".into(), 0o600)]);
     for id in 1..=3 {
         expected.insert((format!("new/node{id}").into(), 0o700));
-        for file in ["holm.toml", "member.key", "secrets"] {
+        expected.insert((format!("new/node{id}/data").into(), 0o700));
+        for file in ["data/new-cluster", "holm.toml", "member.key", "secrets"] {
             expected.insert((format!("new/node{id}/{file}").into(), 0o600));
         }
     }

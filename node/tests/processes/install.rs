@@ -193,6 +193,25 @@ fn source_keeps_its_data_and_is_retired() {
 }
 
 #[test]
+fn mark_is_moved_and_never_created() {
+    for data_dir in [STATE, "disk"] {
+        let cluster = TestCluster::new(1, "");
+        if data_dir != STATE {
+            cluster.set(1, "data_dir", cluster.path(data_dir));
+        }
+        let marks = || shell(&cluster, "", "find . -name 'new-cluster*'").ok();
+
+        install(&cluster, "node1").ok();
+        assert_eq!(marks(), format!("./{data_dir}/new-cluster"));
+
+        // A restore begins like this.
+        fs::remove_dir_all(cluster.path(data_dir)).unwrap();
+        install(&cluster, "root/etc/holm/node1").ok();
+        assert_eq!(marks(), "");
+    }
+}
+
+#[test]
 fn data_beside_installed_configuration_is_copied() {
     let cluster = used_member();
     move_file(&cluster, "node1", "root/etc/holm/node1");

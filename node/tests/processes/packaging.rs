@@ -88,12 +88,14 @@ impl Deployment {
         self.holm(id, &self.serve).stderr(log).background()
     }
 
-    /// Forms the cluster, restarts each member in turn, and then one without its volume.
-    fn roll(&self, is_ready: impl Fn(u64) -> bool) {
+    /// Forms the cluster, restarts each member in turn, then one without its volume, and then all.
+    /// `prepare` follows the first start of each member.
+    fn roll(&self, prepare: impl Fn(u64), is_ready: impl Fn(u64) -> bool) {
         let client = |id, line| {
             self.cluster.holm(id, &format!("{line} --ca ca.pem --token-file token")).ok()
         };
         let mut members = [1, 2, 3].map(|id| self.start(id));
+        (1..=3).for_each(prepare);
         poll(|| (1..=3).all(&is_ready), |ready| *ready);
         for (id, member) in [3, 2, 1].into_iter().zip(members.iter_mut().rev()) {
             terminate(member);
@@ -107,6 +109,15 @@ impl Deployment {
         members[0] = self.start(1);
         self.cluster.wait_for_log(1, "the cluster exists");
         assert!(!is_ready(1));
+
+        for (id, member) in (1..).zip(&mut members) {
+            terminate(member);
+            fs::remove_dir_all(self.cluster.path(&format!("volume{id}"))).unwrap();
+        }
+        for (id, member) in (1..).zip(&mut members) {
+            *member = self.start(id);
+            self.cluster.wait_for_log(id, "is not marked as new");
+        }
     }
 }
 
@@ -120,7 +131,7 @@ fn compose_file_survives_rolling_restart() {
     let variables = values(COMPOSE, "- HOLM_").map(|rest| format!("HOLM_{rest}"));
     let compose = Deployment::containers(variables, words(COMPOSE, "command:"));
     let check = words(COMPOSE, "test:").replace("CMD holm ", "");
-    compose.roll(|id| compose.holm(id, &check).run().code == 0);
+    compose.roll(|_| (), |id| compose.holm(id, &check).run().code == 0);
 }
 
 #[test]
@@ -138,7 +149,18 @@ fn stateful_set_survives_rolling_restart() {
         let response = RUNTIME.block_on(client.send(&endpoint, &get, WAIT_TIMEOUT));
         response.is_ok_and(|response| response.status == 200)
     };
-    pods.roll(|id| values(STATEFUL_SET, "httpGet:").all(|it| succeeds(id, it.parse().unwrap())));
+
+    // A secret has no subdirectories, so the pods lack the marks of `holm init`.
+    for id in 1..=3 {
+        fs::remove_dir_all(pods.cluster.data_of(id)).unwrap();
+    }
+    let mark = |id| {
+        pods.cluster.wait_for_log(id, "is not marked as new");
+        pods.holm(id, "mark-new --config /etc/holm/$(POD)/holm.toml").ok();
+    };
+    pods.roll(mark, |id| {
+        values(STATEFUL_SET, "httpGet:").all(|it| succeeds(id, it.parse().unwrap()))
+    });
 }
 
 #[test]
@@ -169,7 +191,6 @@ fn commands_in_unit_environment_share_data_dir() {
     let _second =
         unit.holm(1, &unit.serve.replace("%i", "node2")).stderr(Stdio::null()).background();
     assert_eq!(unit.cluster.hits(2), 5);
-    unit.cluster.wait_for_log(1, "the topology file lacks member 2");
 }
 
 #[test]
@@ -251,6 +272,8 @@ fn grown_cluster_is_restored_only_with_current_topology() {
     };
     let refusal = stage("--data-dir all").fails(1, "lacks members of the backup: 2");
     assert_contains(&refusal.stderr, "if the file is older than the backup, run `holm topology");
+    let whole = "restore saved --config node1/holm.toml --data-dir all";
+    cluster.holm(1, whole).fails(1, "lacks members of the backup: 2");
     stage("--data-dir fewer --allow-fewer-members").ok();
 
     let changes = cluster.holm(1, "topology --backup saved --update topology.toml").ok();

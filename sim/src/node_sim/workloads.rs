@@ -6,6 +6,7 @@ mod batches;
 pub(crate) mod claims;
 pub(crate) mod clients;
 pub(crate) mod events;
+mod formation;
 mod leaders;
 mod lifetimes;
 pub(crate) mod load;
@@ -133,4 +134,5 @@ pub(crate) async fn check_at_end(plan: &Plan, net: &Net, members: &[Member]) {
     rewinds::check_at_end(seed, members);
     tokio::join!(biased; backups::check_at_end(seed), lifetimes::check(seed), services);
     snapshots::check_at_end(seed, members).await;
+    formation::check(seed).await;
 }

@@ -65,8 +65,8 @@ start until you repeat the command. Once the cluster has formed, the command cha
 succeeds only with the same file, on a stopped member.
 
 Without --stage, the command checks its inputs before it writes anything. It rejects a corrupt file,
-a data directory that is in use or not empty, configurations with different topologies, and members
-that could form no connected quorum. It warns if it leaves members out.";
+a data directory that is in use or not empty, configurations with different topologies, and a
+topology with members that no --config names. A cluster with members in memory needs --stage.";
 
 pub(super) const INSPECT_EXAMPLES: &str = "\
 Examples:
@@ -101,8 +101,8 @@ pub(super) struct RestoreArgs {
     /// Restore machine by machine: the members form one cluster once each has staged the same file
     #[arg(long)]
     stage: bool,
-    /// Stage the backup although the topology file lacks some of its members
-    #[arg(long, requires = "stage")]
+    /// Restore the backup although the topology file lacks some of its members
+    #[arg(long)]
     allow_fewer_members: bool,
     /// Configuration file of a member; without --stage, repeat for each member of the new cluster
     #[arg(long, env = "HOLM_CONFIG", value_name = "FILE", required = true)]
@@ -440,17 +440,6 @@ fn check_topology(
     Ok(())
 }
 
-/// Warns that a restore has created a whole cluster from only some members of the topology.
-fn warn_of_subset(left_out: &NodeIds) {
-    // A failure to write to standard error can't be reported anywhere.
-    let _ = writeln!(
-        io::stderr(),
-        "holm: warning: this is a complete cluster WITHOUT members {left_out}. The same command on \
-         their machines would create SEPARATE clusters. To restore one cluster machine by machine, \
-         empty the data_dir again, and use --stage on each machine"
-    );
-}
-
 /// Runs `holm restore`: creates the storage of each member of a new cluster from a backup. All
 /// inputs are validated before anything is written.
 pub(super) async fn restore(args: &RestoreArgs) -> Result<(), Failure> {
@@ -466,10 +455,11 @@ pub(super) async fn restore(args: &RestoreArgs) -> Result<(), Failure> {
     let file = open_backup(&args.file, members.first())?;
     let backup = file.header();
     if let Some(config) = members.iter().find(|config| config.storage == Storage::Memory) {
-        let problem =
-            "uses in-memory storage, so the restored state would be lost; set its data_dir";
-        return Err(format!("member {} {problem}", config.node).into());
+        let problem = "uses in-memory storage, so the restored state would be lost";
+        let hint = "set its data_dir, or use --stage";
+        return Err(format!("member {} {problem}; {hint}", config.node).into());
     }
+    check_topology(args, backup, &members[0])?;
 
     // `--of` names the cluster that was backed up, by default the new cluster's name.
     let source_cluster = args.of.clone().unwrap_or_else(|| members[0].cluster.clone());
@@ -483,10 +473,6 @@ pub(super) async fn restore(args: &RestoreArgs) -> Result<(), Failure> {
     let (first_config, first_env) = &members[0];
     warn_if_clock_unreliable(backup.index(), first_env);
 
-    // The warnings about fault tolerance must count only the members that were restored.
-    let mut topology = first_config.topology.clone();
-    topology.members.retain(|member| restored.members.contains(&member.id));
-
     let mut text = format!(
         "restored cluster {source_cluster} up to index {} to a new cluster {} of members {}.\n\
          Start them without --bootstrap. Members of the old cluster can't connect to them.\n",
@@ -495,14 +481,6 @@ pub(super) async fn restore(args: &RestoreArgs) -> Result<(), Failure> {
         NodeIds(restored.members)
     );
     text.extend(members.iter().map(|(config, _)| describe_data_dir(config)));
-    // `left_out` lists the ids that the restore did not include in the new membership.
-    if !restored.left_out.is_empty() {
-        let excluded = NodeIds(restored.left_out);
-        warn_of_subset(&excluded);
-        text.push_str(&format!(
-            "Not yet members; add them once the cluster is running: {excluded}.\n"
-        ));
-    }
-    text += &format_warnings(&topology_warnings(&topology));
+    text += &format_warnings(&topology_warnings(&first_config.topology));
     print(text.as_bytes())
 }

@@ -5,7 +5,8 @@
 //!
 //! 1. The files are copied, with the configuration and the data under temporary names.
 //! 2. The source's `holm.toml` is retired, so that nothing can start.
-//! 3. The data gets its final name, and then the configuration does.
+//! 3. The data gets its final name, and any mark of a new cluster moves to it.
+//! 4. The configuration gets its final name.
 
 mod data;
 mod disk;
@@ -38,6 +39,7 @@ Examples:
 The command copies a stopped member's directory, as `holm init` and `holm join` write it:
   * The regular files go to /etc/holm/node1, and ../topology.toml goes to /etc/holm.
   * The regular files in `data` go to /var/lib/holm/node1, which becomes the data_dir.
+  * The mark of a new cluster moves from `data` to the data_dir. The command never creates one.
   * What an absolute path names stays where it is, and keeps its owner. Allow such a data_dir with
     ReadWritePaths= in `systemctl edit holm@node1`.
 
@@ -164,6 +166,7 @@ fn install(layout: &Layout, source: &Source, data: &Data, user: &User) -> Result
         copy.disable_cleanup(true);
         report += &format!("copied the data to {}\n", layout.state.display());
     }
+    data.move_mark(user)?;
     disk::rename(&layout.pending_config(), &layout.config())?;
 
     if let Some(path) = data.custom_directory().map(Path::display) {

@@ -44,7 +44,8 @@ reloads the secrets, tokens and certificates, but acts like SIGTERM if the membe
 closed.
 
 A member with data resumes, but fails with --bootstrap. If its storage is empty and the cluster
-exists already, it also fails with --bootstrap, and otherwise waits to be added or replaced.
+exists already, it also fails with --bootstrap, and otherwise waits to be added or replaced. With
+--bootstrap-if-empty, it also waits unless it is marked as new (see `holm mark-new --help`).
 
 With --check, the exit code is the one that a start would return, except that a corrupt log gives
 code 3 even if the member could repair it. For the data of another program that embeds Holm, the
@@ -66,10 +67,11 @@ pub(super) struct ServeArgs {
     /// access
     #[arg(long, requires = "dev", conflicts_with = "config")]
     no_auth: bool,
-    /// Form a new cluster if all members of the topology have empty storage; use for every start
+    /// Form the cluster at the first start after `holm init`; use for every start
     #[arg(long, conflicts_with = "bootstrap")]
     bootstrap_if_empty: bool,
-    /// Form a new cluster; use only for the first start of the initial members
+    /// Form a new cluster, even without the mark of `holm init`; use only for the first start of
+    /// the initial members
     #[arg(long)]
     bootstrap: bool,
     /// Validate the configuration and data directory without starting

@@ -4,6 +4,7 @@
 
 use crate::cluster::topology::{FileError, Island, Link, Member, Topology};
 use crate::config::Config;
+use crate::config::mark;
 use crate::config::secrets::{load_security, read_private_file};
 use crate::config::security::Security;
 use holm_transport::{KeyPair, PrivateKey, Proxy, Secret, listen};
@@ -25,6 +26,8 @@ pub(crate) const TOPOLOGY: &str = "topology.toml";
 pub const CONFIG: &str = "holm.toml";
 /// The name of the file with the cluster's secrets in a member's directory.
 pub const SECRETS: &str = "secrets";
+/// The name of the default data directory in a member's directory.
+pub const DATA: &str = "data";
 const KEY: &str = "member.key";
 /// The configuration file lines that enable encrypted links.
 pub const ENCRYPTED_LINKS_TOML: &str = "secrets = \"secrets\"\nkey = \"member.key\"";
@@ -132,6 +135,10 @@ impl Setup {
             let comment =
                 format!("# The private key of member {}: for this member only.\n", member.id);
             write_private_file(&member_path.join(KEY), &key_text(&comment, pair))?;
+
+            if !member.is_witness() {
+                mark::write(&member_path.join(DATA))?;
+            }
             sync_directory(&member_path)?;
         }
 
@@ -396,6 +403,10 @@ impl Config {
     /// configuration, its private key and the cluster secret. Only the owner can read the files. To
     /// run a member on another machine, copy its subdirectory and `topology.toml` there, side by
     /// side.
+    ///
+    /// Each subdirectory also has the mark `data/new-cluster`, which lets the member
+    /// [form the cluster](crate::NodeBuilder::form_if_new) once. Another call changes nothing in
+    /// an existing directory, so it can't renew that mark.
     ///
     /// For two sites and a witness, pass [`Topology::from_sites`] with
     /// [`with_witness`](Topology::with_witness). `holm serve` can run the witness's directory.

@@ -6,25 +6,29 @@ mod formation;
 pub(crate) mod initial_version;
 mod intent;
 mod listening;
+mod mark_watcher;
 pub(crate) mod phases;
 pub(crate) mod restoration;
 
 use crate::cluster::members::{IncarnationNumber, StorageKind};
+use crate::config::mark::NO_DATA_HINT;
 use crate::config::stop::Stop;
 use crate::driver::context::Context;
-use crate::driver::context::options::DriverOptions;
+use crate::driver::context::options::{DriverOptions, StartMode};
 use crate::driver::machine::Machine;
 use crate::driver::peers::negotiation;
 use crate::health::description::ClusterDescription;
 use crate::messages::control::ControlMessage;
 use crate::storage::known_cluster;
-use crate::storage::member_files::Update;
+use crate::storage::member_files::{MemberFiles, Update};
+use crate::storage::open::{OpenError, OpenedStorage, is_formed};
 use formation::{Announcement, READY_TICKS, Setup};
-use holm_raft_core::{Index, Input, MemberId, NodeId};
+use holm_raft_core::{Index, Input, MemberId, NodeId, bug};
 use holm_transport::EpochMismatch;
 use holm_wal::Snapshot;
 use initial_version::InitialVersion;
 use intent::{Instructions, Intent};
+use mark_watcher::MarkWatcher;
 use phases::{Action, Event, InputKind, Lifecycle, Observations, Phase, Uptime};
 use restoration::Restoration;
 use std::collections::{BTreeMap, BTreeSet};
@@ -33,12 +37,32 @@ use std::time::Duration;
 /// What the storage has recorded of a member's way into its cluster.
 pub(crate) struct StoredProgress {
     /// Whether the storage belongs to a cluster, even if corruption has taken its configuration.
-    pub(crate) is_formed: bool,
-    pub(crate) has_joined: bool,
-    pub(crate) known_cluster: Option<NodeId>,
-    pub(crate) rescued: Option<String>,
-    pub(crate) restoration: Restoration,
-    pub(crate) initial_version: Option<InitialVersion>,
+    is_formed: bool,
+    has_joined: bool,
+    is_marked: bool,
+    known_cluster: Option<NodeId>,
+    rescued: Option<String>,
+    restoration: Restoration,
+    initial_version: Option<InitialVersion>,
+}
+
+impl StoredProgress {
+    pub(crate) fn new(
+        storage: &OpenedStorage,
+        files: &MemberFiles,
+        restoration: Restoration,
+        initial_version: Option<InitialVersion>,
+    ) -> Result<Self, OpenError> {
+        Ok(Self {
+            is_formed: is_formed(storage)?,
+            has_joined: files.has_joined,
+            is_marked: files.is_marked,
+            known_cluster: files.known_cluster,
+            rescued: files.rescued.clone(),
+            restoration,
+            initial_version,
+        })
+    }
 }
 
 /// Connects the lifecycle to the Raft core, the network and the disk.
@@ -51,6 +75,9 @@ pub(crate) struct Startup {
     is_member: bool,
     /// The member that the marker of an existing cluster names.
     known_cluster: Option<NodeId>,
+    /// Whether the storage has the mark of a new cluster, or may get it unnoticed.
+    may_have_mark: bool,
+    mark_watcher: MarkWatcher,
     /// The peers for whose backups a restore waits.
     unstaged: BTreeSet<NodeId>,
 }
@@ -60,13 +87,19 @@ impl Startup {
         let StoredProgress {
             is_formed,
             has_joined,
+            is_marked,
             known_cluster,
             rescued,
             restoration,
             initial_version,
         } = stored;
+
+        let mode = match options.start_mode(cx.config.start) {
+            StartMode::IfNew if needs_mark(cx) && !is_marked => StartMode::OnceMarked,
+            mode => mode,
+        };
         let instructions = Instructions {
-            mode: options.start_mode(cx.config.start),
+            mode,
             // The cluster that has admitted this storage is no reason to stop.
             join_if_formed: options.join_if_formed || has_joined,
             backup: restoration.backup(),
@@ -87,22 +120,37 @@ impl Startup {
             initial_version,
             is_member: has_joined || is_formed,
             known_cluster,
+            may_have_mark: is_marked || needs_mark(cx) && !is_formed,
+            mark_watcher: MarkWatcher::default(),
             unstaged: BTreeSet::new(),
         };
         startup.observe_core(cx);
+        startup.log_start(cx, rescued.as_deref());
+        startup
+    }
 
+    /// Says what a member without a cluster waits for. `rescued` is the backup of its lost files.
+    fn log_start(&self, cx: &Context, rescued: Option<&str>) {
         let node = cx.config.node;
         let incarnation = IncarnationNumber(cx.me.incarnation.0);
-        match startup.lifecycle.phase() {
+        match self.lifecycle.phase() {
             Phase::Joining if let Some(name) = rescued => tracing::warn!(
                 node,
                 "this member has lost its files, and forms no empty cluster; replace it through a \
                  member that has data, restore the backup {name} from its data directory, or \
                  delete that file"
             ),
-            Phase::Joining | Phase::Listening | Phase::Forming if startup.is_member => {
+            Phase::Unmarked | Phase::Joining | Phase::Listening | Phase::Forming
+                if self.is_member =>
+            {
                 tracing::info!(node, %incarnation, "waiting for this member's cluster")
             }
+            Phase::Unmarked => tracing::warn!(
+                node,
+                %incarnation,
+                "this member has no data and is not marked as new, so it forms no cluster; if \
+                 other members have data, run `holm members replace {node}`; {NO_DATA_HINT}"
+            ),
             Phase::Joining => tracing::info!(
                 node,
                 %incarnation,
@@ -114,7 +162,6 @@ impl Startup {
             }
             Phase::Installing | Phase::AwaitingVersion | Phase::Serving => {}
         }
-        startup
     }
 
     /// Returns how long a starting member listens before it forms a cluster alone, if it does.
@@ -157,9 +204,7 @@ impl Startup {
         self.log_unstaged_peers(cx);
         if self.lifecycle.phase().has_cluster() {
             self.restoration.remove_file(cx);
-            if self.known_cluster.take_if(|_| cx.raft.status().durable > Index(0)).is_some() {
-                cx.files.save(Update::KnownCluster(None));
-            }
+            self.remove_markers(cx);
         }
         if !self.lifecycle.handles(InputKind::Formation) {
             return Ok(());
@@ -174,6 +219,11 @@ impl Startup {
             self.step(cx, machine, event)?;
         }
 
+        if self.lifecycle.phase() == Phase::Unmarked && self.mark_watcher.poll(cx) {
+            tracing::info!(node = cx.config.node, "marked as new; waiting for all other members");
+            self.step(cx, machine, Event::Marked)?;
+        }
+
         cx.schedule.wake_at(cx.ticks().next_multiple_of(READY_TICKS) + 1);
         let observations = Observations {
             has_handshake: cx.transport.has_inbound_handshake(),
@@ -181,6 +231,22 @@ impl Startup {
             has_marker: self.known_cluster.is_some() && cx.files.is_saved(known_cluster::FILE),
         };
         self.step(cx, machine, Event::Tick(observations))
+    }
+
+    /// Removes the markers of empty storage, once the log is durable. Without its mark, a member
+    /// that crashed before could not complete the formation.
+    fn remove_markers(&mut self, cx: &Context) {
+        let has_markers = self.may_have_mark || self.known_cluster.is_some();
+        if !has_markers || cx.raft.status().durable == Index(0) {
+            return;
+        }
+
+        if self.known_cluster.take().is_some() {
+            cx.files.save(Update::KnownCluster(None));
+        }
+        if std::mem::take(&mut self.may_have_mark) {
+            cx.files.save(Update::RemoveMark);
+        }
     }
 
     /// Handles a control message of the formation.
@@ -260,6 +326,11 @@ impl Startup {
                 tracing::info!(node, %incarnation, "the cluster exists; waiting to be added to it");
             }
             self.restoration.abandon(cx);
+
+            // The mark may come from a copy of the first files, and the cluster may not call again.
+            if self.may_have_mark {
+                cx.files.save(Update::RemoveMark);
+            }
         }
 
         action.map_or(Ok(()), |action| self.perform(cx, machine, action))
@@ -303,8 +374,7 @@ impl Startup {
             node = cx.config.node,
             "not forming a second cluster, even after a restart: member {caller} has called from \
              one with this name; list the current members in the topology file, restart this \
-             member, and readmit it. If that cluster is gone, empty this member's storage, or \
-             start once with --bootstrap (`Start::Bootstrap` without `form_if_new`)"
+             member, and readmit it. If that cluster is gone, restore a backup of it"
         );
     }
 
@@ -321,6 +391,13 @@ impl Startup {
             }
         }
     }
+}
+
+/// Whether the member forms an empty cluster only with the mark. A witness can't form one without
+/// data members, and a member in memory loses its storage at every restart.
+fn needs_mark(cx: &Context) -> bool {
+    bug!(FormsWithoutMark => return false);
+    cx.config.directory.is_some() && !cx.is_witness && cx.storage_kind() == StorageKind::Disk
 }
 
 fn setup(cx: &Context) -> Setup<'_> {

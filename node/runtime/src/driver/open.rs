@@ -30,6 +30,7 @@ use crate::cluster::topology::Member;
 use crate::config::Config;
 use crate::config::blocking::run_blocking;
 use crate::config::environment::Environment;
+use crate::config::mark::{MARK, move_from};
 use crate::config::metrics::MetricsRecorder;
 use crate::config::stop::Stop;
 use crate::health::report::SharedReport;
@@ -47,12 +48,12 @@ use crate::storage::member_files::MemberFiles;
 use crate::storage::open::corruption::open_or_repair;
 use crate::storage::open::{
     OpenError, OpenedStorage, check_unformed, core_settings, create_raft, initial_system_state,
-    is_formed, replica_error,
+    replica_error,
 };
-use crate::storage::previous_run;
 use crate::storage::promise::PromiseRecord;
 use crate::storage::tracked::TrackedDisk;
 use crate::storage::witness::{check_kind, check_marker};
+use crate::storage::{mark, previous_run};
 use holm_raft_core::probe::{self, Probe};
 use holm_raft_core::{
     Boot, Configuration, EntryId, Index, Input, MemberId, Output, Raft, SnapshotMeta, Stored,
@@ -151,7 +152,7 @@ pub(super) async fn open(
     }
 
     let me = storage.wal.identity().member;
-    let mut files = MemberFiles::load(&*env.disk, me)?;
+    let mut files = load_files(&config, &env, me)?;
     let restoration = Restoration::open(&env, &storage, &files).await?;
     let (boot_id, mut raft) = restore_core(&config, &env, &storage, &mut files)?;
 
@@ -179,17 +180,7 @@ pub(super) async fn open(
     let (mut cx, disk_events) = Context::new(context);
     log_outdated_file(&cx);
 
-    let is_formed = is_formed(&storage)?;
-    let MemberFiles { has_joined, known_cluster, .. } = files;
-    let rescued = files.rescued.clone();
-    let stored = StoredProgress {
-        is_formed,
-        has_joined,
-        known_cluster,
-        rescued,
-        restoration,
-        initial_version,
-    };
+    let stored = StoredProgress::new(&storage, &files, restoration, initial_version)?;
     let rollbacks = RollbackDetector::new(&files);
     let access = access.with_stored(storage.last_membership_index(), files.endorsements);
     let committed = cx.raft.status_summary().committed;
@@ -215,6 +206,15 @@ pub(super) async fn open(
     let handle = DriverHandle::new(&driver, sender, stopped);
     driver.publish_status(None);
     Ok((driver, handle))
+}
+
+/// Reads the small files of the storage, which first takes over any mark of a new cluster.
+fn load_files(config: &Config, env: &Environment, me: MemberId) -> Result<MemberFiles, OpenError> {
+    if let Some(directory) = &config.directory {
+        move_from(directory, || mark::save(&*env.disk))
+            .map_err(|error| OpenError::of_disk("moving", MARK, error))?;
+    }
+    Ok(MemberFiles::load(&*env.disk, me)?)
 }
 
 /// Creates the Raft core, and passes it all that the storage has recorded before the restart.

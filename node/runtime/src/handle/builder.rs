@@ -155,10 +155,17 @@ impl<S: StateMachine> NodeBuilder<S> {
     /// member that already belongs to a cluster, or has joined one with a ticket, resumes. A
     /// service can therefore use the same code for every start. Default: `false`.
     ///
-    /// If the member's disk was lost, the other members refuse to form the cluster again, and the
-    /// member stops with [`Stop::Refused`](crate::Stop::Refused). Open such a member with
-    /// [`join_if_formed`](Self::join_if_formed), and [readmit it](crate::members::Change::Readmit).
-    /// If all members of the topology lose their disks, they form a new, empty cluster.
+    /// A member that is read from a [directory](Config::directory) forms a cluster only once: it
+    /// needs the mark that [`Config::init`] or `holm init` has written, and removes it afterwards.
+    /// If its disk is lost, it waits until you [readmit it](crate::members::Change::Readmit), even
+    /// if all members have lost theirs. The mark moves to the member's storage wherever that is,
+    /// unless the directory is read-only; then use `holm mark-new`. A witness and a member in
+    /// memory need no mark.
+    ///
+    /// A `Config` that is built in code has no mark, so its members form a new, empty cluster if
+    /// all of them lose their disks. If only some do, those stop with
+    /// [`Stop::Refused`](crate::Stop::Refused), or wait with
+    /// [`join_if_formed`](Self::join_if_formed).
     ///
     /// The only member of a topology, if it has a disk and an address, listens for 2.5 s before it
     /// forms a cluster, so that it learns of members that were added before it lost its disk. That
@@ -168,7 +175,8 @@ impl<S: StateMachine> NodeBuilder<S> {
         self
     }
 
-    /// Like `form_if_new(true)`, but a sole founder does not listen first. For `--dev` and tests.
+    /// Like `form_if_new(true)`, but needs no mark, and a sole founder does not listen first. For
+    /// `--dev` and tests.
     #[doc(hidden)]
     pub fn form_at_once_if_new(mut self) -> Self {
         self.options.driver_options.start_mode = Some(StartMode::IfNewAtOnce);

@@ -18,6 +18,7 @@ use crate::cluster::members::Members;
 use crate::cluster::topology::{FileError, Member, Topology};
 use crate::config::Config;
 use crate::config::environment::Environment;
+use crate::config::mark::MARK;
 use crate::config::time::deadline_after;
 use crate::driver::non_member_identity;
 use crate::handle::writes::tickets::{CreateOutcome, MistypedTicket, Ticket, TicketError, Tickets};
@@ -27,8 +28,8 @@ use crate::messages::join_protocol::{
     Admission, JoinRequest, JoinResponse, OTHER_VERSION, ResponseKey, consumer_id, decode, encode,
 };
 use crate::state::system::records::RESERVATION_PURPOSE;
-use crate::storage::joined;
 use crate::storage::open::{OpenError, durable_state, open_or_create};
+use crate::storage::{joined, mark};
 use holm_raft_core::{Backoff, MemberId, bug};
 use holm_state::extension::Extension;
 use holm_transport::{self as transport, KeyPair, Timing};
@@ -498,6 +499,9 @@ fn load_or_create_identity(config: &Config, env: &Environment) -> Result<MemberI
     if stored.snapshot.is_some() || !durable_state(&stored)?.configurations.is_empty() {
         return Err(JoinError::Formed { node: member.node.0 });
     }
+
+    // The cluster may admit this storage even if the response is lost.
+    mark::remove(&*env.disk).map_err(|error| OpenError::of_disk("removing", MARK, error))?;
     Ok(member)
 }
 

@@ -14,7 +14,6 @@ use crate::config::{Config, Storage};
 use crate::state::replica::Replica;
 use crate::state::replica::epoch_start::EpochStart;
 use bytes::Bytes;
-use holm_raft_core::quorum::majority;
 use holm_raft_core::{
     Configuration, EntryId, Incarnation, Index, MemberId, NodeId, SnapshotMeta, Term,
 };
@@ -27,10 +26,10 @@ use std::sync::Arc;
 /// `import(Durable::new(existing), 0, "cluster")`. The database is only read, and need not fit into
 /// memory. Afterwards open each member with a new database.
 ///
-/// - **Machine by machine:** if `directory` is one member's directory, or holds no majority of the
-///   members, the state is [staged](stage_import) for those. Make the same call on each machine.
-/// - **On one machine:** otherwise the members in `directory` become the cluster, as with
-///   [`import_into`]. Copy each member's directory to its machine.
+/// - **On one machine:** if `directory` holds all members, and each has a disk, they become the
+///   cluster, as with [`import_into`]. Copy each member's directory to its machine.
+/// - **Machine by machine:** otherwise the state is [staged](stage_import) for the members in
+///   `directory`, which may be one member's own. Make the same call on each machine.
 ///
 /// `version` is the [version](StateMachine::STATE_VERSION) that the data already has. The cluster
 /// calls `on_upgrade` for each later one. If the future is dropped, `save` runs to its end; empty
@@ -45,34 +44,32 @@ pub async fn import<S: StateMachine>(
 ) -> Result<Restored, RestoreError> {
     let directory = directory.as_ref();
     let is_one_member = directory.join(CONFIG).exists();
-    let mut members =
+    let members =
         if is_one_member { vec![open_member(directory)?] } else { open_members(directory)? };
 
     let (first, _) = &members[0];
     let cluster = first.cluster.clone();
     let ids: Vec<u64> = first.topology.members.iter().map(|member| member.id).collect();
 
-    // Only one machine can have a majority, so the same call elsewhere creates no second cluster.
-    if !is_one_member && members.len() >= majority(ids.len()) {
-        // A member without a disk is added once the cluster runs.
-        members.retain(|(config, _)| config.storage != Storage::Memory);
+    let has_disks = members.iter().all(|(config, _)| config.storage != Storage::Memory);
+    if !is_one_member && has_disks && members.len() >= ids.len() {
         return import_into(state, version, &members).await;
     }
 
     let members: Vec<_> = members.iter().map(|(config, env)| (config, env)).collect();
     let outcomes = stage_state(state, version, &members).await?;
     if outcomes.contains(&Staged::Ready) {
-        tracing::warn!(
-            "the import is only staged: the cluster forms once members {} run, and have imported \
-             the same data; for a cluster of fewer members, use `import_into` on empty storage",
+        tracing::info!(
+            "the import is staged: the cluster forms once members {} run, and have imported \
+             the same data",
             NodeIds(ids.clone())
         );
     }
-    Ok(Restored { cluster, members: ids, left_out: Vec::new() })
+    Ok(Restored { cluster, members: ids })
 }
 
 /// Like [`import`], for members that are given as for [`restore`](crate::restore). Each call
-/// creates a distinct cluster of exactly these members.
+/// creates a distinct cluster, so they must be all members of their topology.
 ///
 /// # Errors
 /// See [`RestoreError`].
@@ -196,7 +193,7 @@ async fn encode<S: StateMachine>(
 
 /// Opens the storage of the member whose configuration file is in `directory`.
 fn open_member(directory: &Path) -> Result<(Config, Environment), RestoreError> {
-    let config = Settings::load(directory, Settings::to_config)
+    let config = Settings::load(directory, |settings| settings.to_config(directory))
         .map_err(|error| RestoreError::Members(error.to_string()))?;
     let env = system_environment(&config.storage)
         .map_err(|error| RestoreError::Members(format!("{}: {error}", directory.display())))?;
@@ -233,14 +230,12 @@ mod tests {
     use std::fs;
 
     #[tokio::test]
-    async fn import_for_a_minority_is_staged() {
+    async fn import_for_some_members_is_staged() {
         let temporary = tempfile::tempdir().unwrap();
         let machine = temporary.path().join("cluster");
         let topology = Topology::from_addresses(["a.test:7600", "b.test:7600", "c.test:7600"]);
         Config::init(&machine, "bank", topology).unwrap();
-        for elsewhere in ["node1", "node3"] {
-            fs::remove_dir_all(machine.join(elsewhere)).unwrap();
-        }
+        fs::remove_dir_all(machine.join("node3")).unwrap();
 
         let member = machine.join("node2");
         for directory in [&machine, &member] {

@@ -8,8 +8,11 @@ use super::endorsements::{self, EndorsementRecord};
 use super::initial_state::{self, InitialState};
 use super::promise::PromiseRecord;
 use super::staged_files::{self, Progress};
-use super::{capabilities, identity, initial_version, joined, known_cluster, record_file, witness};
+use super::{
+    capabilities, identity, initial_version, joined, known_cluster, mark, record_file, witness,
+};
 use crate::cluster::capabilities::AgedConfirmation;
+use crate::config::mark::MARK;
 use crate::messages::identity::Identity;
 use crate::messages::origin::{Fingerprint, Origin};
 use crate::state::system::Isolation;
@@ -45,6 +48,8 @@ pub(crate) struct MemberFiles {
     pub(crate) known_cluster: Option<NodeId>,
     /// Whether a cluster has admitted this storage with a ticket.
     pub(crate) has_joined: bool,
+    /// Whether the storage has the mark of a new cluster.
+    pub(crate) is_marked: bool,
     /// The name of a backup that the member saved when it lost its files.
     pub(crate) rescued: Option<String>,
     pub(crate) is_witness: bool,
@@ -91,6 +96,7 @@ impl MemberFiles {
             alarm: Alarm::find(&names),
             known_cluster: known_cluster::find(&names),
             has_joined: exists(joined::MARKER),
+            is_marked: exists(MARK),
             rescued: names.iter().find(|name| name.starts_with(RESCUED_PREFIX)).cloned(),
             is_witness: exists(witness::MARKER),
             corrupt,
@@ -131,6 +137,8 @@ pub(crate) enum Update {
     Isolation(Isolation, ExpiredTokens),
     Alarm(Alarm),
     KnownCluster(Option<NodeId>),
+    /// The member knows a cluster, so it must lose the mark of a new one.
+    RemoveMark,
     /// The staged backup with this fingerprint is no longer needed.
     Restored(Fingerprint),
 }
@@ -147,6 +155,7 @@ impl Update {
             Self::Isolation(..) => ISOLATION,
             Self::Alarm(alarm) => alarm.file_name(),
             Self::KnownCluster(_) => known_cluster::FILE,
+            Self::RemoveMark => MARK,
             Self::Restored(_) => "restored-FINGERPRINT",
         }
     }
@@ -167,6 +176,7 @@ impl Update {
             Self::Alarm(alarm) => alarm.save(disk),
             Self::KnownCluster(Some(caller)) => known_cluster::save(disk, *caller),
             Self::KnownCluster(None) => known_cluster::clear(disk),
+            Self::RemoveMark => mark::remove(disk),
             Self::Restored(fingerprint) => staged_files::retire(disk, *fingerprint),
         }
     }

@@ -138,6 +138,17 @@ pub enum RecoverError {
         /// The reachable voters, including this member.
         there: NodeIds,
     },
+    /// A running member belongs to another cluster of this name, such as after its own recovery.
+    #[error(
+        "member {node} runs in another cluster of this name, as after a recovery or a restore; \
+         move this member's data aside, and readmit it there, or stop that member if its data is \
+         outdated"
+    )]
+    #[non_exhaustive]
+    OtherCluster {
+        /// The id of the running member.
+        node: u64,
+    },
     /// Writing to the storage failed. Run the recovery again.
     #[error("writing failed ({0}); run the recovery again")]
     Write(holm_wal::Error),
@@ -147,7 +158,8 @@ pub enum RecoverError {
 }
 
 holm_state::debug_with_message!(
-    RecoverError: Empty, Witness, NoSuchMember, WithoutItself, Quorum, Write, IndexesExhausted;
+    RecoverError: Empty, Witness, NoSuchMember, WithoutItself, Quorum, OtherCluster, Write,
+    IndexesExhausted;
     wrappers: Open
 );
 
@@ -196,7 +208,8 @@ impl Recovery {
     /// `members` are the ids of the members to keep, of which only this member will be a voter. The
     /// call first tries to reach a quorum for up to `timeout`, and fails if one is reachable. A
     /// witness whose log is ahead of all reachable data members does not count, because it would
-    /// not vote for any of them.
+    /// not vote for any of them. It also fails if it reaches a member that has been recovered or
+    /// restored separately.
     ///
     /// # Errors
     /// See [`RecoverError`].

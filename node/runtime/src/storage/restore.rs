@@ -6,26 +6,22 @@
 //! or fencing token is ever repeated.
 
 use crate::cluster::member_info::{MemberInfo, epoch_of, mark_witness, next_epoch};
-use crate::cluster::members::StorageKind;
-use crate::cluster::topology::Member;
 use crate::config::Config;
 use crate::config::environment::Environment;
-use crate::health::fault_tolerance::Layout;
+use crate::config::mark::MARK;
 use crate::messages::identity::MachineName;
 use crate::state::replica::epoch_start::EpochStart;
 use crate::state::witness::SNAPSHOT_DATA;
 use crate::storage::backup::{Backup, BackupFile, BackupHeader};
 use crate::storage::index_jump::first_entry_of_epoch;
-use crate::storage::{append_and_sync, identity, save_epoch_start, save_snapshot};
+use crate::storage::recover::NodeIds;
+use crate::storage::{append_and_sync, identity, mark, save_epoch_start, save_snapshot};
 use holm_raft_core::{Configuration, HardState, Incarnation, MemberId, NodeId, SnapshotMeta, bug};
 use holm_state::digest::digest;
 use holm_wal::{Batch, Identity, Options, Snapshot, Snapshots, Wal};
 use std::collections::BTreeSet;
 use std::io;
 use std::sync::Arc;
-
-/// The smallest cluster with a witness: two members that store the data, and the witness.
-const MEMBERS_WITH_WITNESS_MIN: usize = 3;
 
 /// The error of restoring a cluster from a backup.
 #[derive(thiserror::Error)]
@@ -43,7 +39,7 @@ pub enum RestoreError {
         /// The name of the expected cluster.
         expected: String,
     },
-    /// The given members cannot form a cluster. Nothing was changed.
+    /// The given members cannot form a cluster, or some are missing. Nothing was changed.
     #[error("{0}")]
     Members(String),
     /// A member's storage is not empty. Nothing was changed.
@@ -90,9 +86,6 @@ pub struct Restored {
     pub cluster: String,
     /// The ids of the restored members, which are all voters.
     pub members: Vec<u64>,
-    /// The ids of the topology's members that were not restored. They can be added once the cluster
-    /// is running.
-    pub left_out: Vec<u64>,
 }
 
 /// Creates a new cluster from a backup, on the empty storage of `members`. The backup must belong
@@ -103,7 +96,8 @@ pub struct Restored {
 /// Log indexes, terms, fencing tokens and the store's revisions continue above all earlier values,
 /// provided that the first member's [wall clock](crate::Clock::wall_time) is roughly correct. Use
 /// [`StateMachine::on_new_epoch`](crate::StateMachine::on_new_epoch) to advance your own counters.
-/// Each call creates a distinct cluster, and members from different calls refuse each other. To
+///
+/// Each call creates a distinct cluster, so `members` must be all members of their topology. To
 /// restore one cluster machine by machine, use [`stage`](crate::stage) instead.
 ///
 /// All checks run before anything is written, and all data is durable on return. If the future is
@@ -194,6 +188,11 @@ pub(super) async fn restore_members(
             })
         })?;
 
+        // The restored cluster takes the place of a new one.
+        mark::remove(&*env.disk).map_err(|source| {
+            storage_error(holm_wal::Error::Io { doing: "removing", name: MARK.into(), source })
+        })?;
+
         // The name comes first, so that no crash leaves the state without it.
         if let Some(machine) = machine.filter(|_| !config.is_witness()) {
             identity::create(&env.disk, member_id, machine.clone()).await.map_err(storage_error)?;
@@ -201,17 +200,8 @@ pub(super) async fn restore_members(
         restore_member(state, &meta, member_id, config, env).await.map_err(storage_error)?;
     }
 
-    let ids: Vec<u64> = members.iter().map(|(config, _)| config.node).collect();
-    let topology_ids = first.topology.members.iter().map(|member: &Member| member.id);
-    let left_out: Vec<u64> = topology_ids.filter(|id| !ids.contains(id)).collect();
-    if !left_out.is_empty() {
-        tracing::warn!(
-            ?left_out,
-            "the new cluster lacks members of its topology, and the same call for those would \
-             create a separate cluster; to restore machine by machine, use `holm::backup::stage`"
-        );
-    }
-    Ok(Restored { cluster: first.cluster.clone(), members: ids, left_out })
+    let ids = members.iter().map(|(config, _)| config.node).collect();
+    Ok(Restored { cluster: first.cluster.clone(), members: ids })
 }
 
 /// Describes the first snapshot of a cluster of `members` that is restored from `backup`.
@@ -242,7 +232,7 @@ pub(crate) fn first_snapshot_meta(
 }
 
 /// Checks that the members have valid configurations, distinct ids, and the same cluster name and
-/// topology. Returns the first member's configuration.
+/// topology, and that none is missing. Returns the first member's configuration.
 fn check_members(members: &[(Config, Environment)]) -> Result<&Config, RestoreError> {
     let invalid = |message: String| Err(RestoreError::Members(message));
     let Some((first, _)) = members.first() else {
@@ -270,25 +260,20 @@ fn check_members(members: &[(Config, Environment)]) -> Result<&Config, RestoreEr
         }
     }
 
-    let has_witness = members.iter().any(|(config, _)| config.is_witness());
-    if has_witness && members.len() < MEMBERS_WITH_WITNESS_MIN {
-        return invalid(
-            "a witness needs two members that store the data; name more members".into(),
-        );
+    // The same call for the missing members would create a second cluster.
+    let listed = first.topology.members.iter().map(|member| member.id);
+    let missing: Vec<u64> = listed.filter(|id| !ids.contains(id)).collect();
+    if !missing.is_empty() {
+        return invalid(format!(
+            "the topology also has members {}, which would form a separate cluster; name all \
+             members at once, or stage the data on each machine (`holm restore --stage`, or \
+             `stage` in a program)",
+            NodeIds(missing)
+        ));
     }
 
-    bug!(RestoreNeedsAllMembers => if ids.len() < first.topology.members.len() {
-        return invalid("a member is missing".into());
-    });
-    // A member that is left out may be the only relay between the others.
-    let mut restored = first.topology.clone();
-    restored.members.retain(|member| ids.contains(&member.id));
-    let all_running = Layout::of_topology(&restored, |_| StorageKind::Disk).planned();
-    if all_running.check_quorum(&[]).is_err() {
-        let problem = "no quorum of these members can reach each other";
-        return invalid(format!(
-            "{problem}; also name the member that relays for them (a witness gets no data)"
-        ));
+    if members.iter().all(|(config, _)| config.is_witness()) {
+        return invalid("a witness stores no data; list all members in the topology".into());
     }
     Ok(first)
 }

@@ -12,6 +12,7 @@
 use super::backup::Backup;
 use super::open::OpenError;
 use super::{known_cluster, marker, record_file};
+use crate::config::mark::MARK;
 use crate::messages::origin::{Fingerprint, Origin};
 use bytes::Bytes;
 use holm_raft_core::{MemberId, bug};
@@ -69,9 +70,10 @@ pub(super) fn save(
     let file = disk.create_to_fill(UNFINISHED, length)?;
     disk.sync_directory()?;
 
-    // A crash must not leave two backups, of which the member could choose the wrong one.
+    // A crash must not leave two backups, of which the member could choose the wrong one. The
+    // backup also replaces the mark of an empty cluster.
     for name in disk.list()? {
-        if name.starts_with(STAGED_PREFIX) || name.starts_with(RESTORED_PREFIX) {
+        if name.starts_with(STAGED_PREFIX) || name.starts_with(RESTORED_PREFIX) || name == MARK {
             disk.remove(&name)?;
             disk.sync_directory()?;
         }

@@ -136,3 +136,17 @@ async fn member_in_memory_stays_a_learner_if_the_second_disk_is_removed() {
     let roles: Vec<_> = members.iter().map(|member| member.standing).collect();
     assert_eq!(roles, [MemberRole::Voter, MemberRole::Learner]);
 }
+
+#[tokio::test(start_paused = true)]
+async fn second_recovery_is_refused_while_first_runs() {
+    let mut cluster = Cluster::<Counter>::start(3).await;
+    cluster.stop(1..=3).await;
+    cluster.plan_recovery(1, &[1, 2]).await.unwrap().execute().await.unwrap();
+    cluster.open(1).await;
+
+    // Member 1 has kept member 2, and has dropped member 3.
+    for id in [2, 3] {
+        let refused = cluster.plan_recovery(id, &[id]).await.unwrap_err();
+        assert!(matches!(refused, RecoverError::OtherCluster { node: 1 }), "{refused}");
+    }
+}

@@ -29,6 +29,7 @@ mod initial_state;
 mod leadership;
 mod learners;
 mod leases;
+mod mark;
 mod membership;
 mod metrics;
 mod new_epoch;

@@ -16,8 +16,8 @@ use std::path::PathBuf;
 use std::process::Command;
 
 /// The commands that have no `--timeout`.
-const OFFLINE_COMMANDS: [&str; 8] =
-    ["install", "init", "inspect", "keygen", "recover", "restore", "serve", "token"];
+const OFFLINE_COMMANDS: [&str; 9] =
+    ["install", "init", "inspect", "keygen", "mark-new", "recover", "restore", "serve", "token"];
 /// The number of lines of each member's log that a failed test prints.
 const LOG_LINES: usize = 25;
 

@@ -177,8 +177,14 @@ impl Nemesis {
 }
 
 async fn restore_alone(member: &Member, backup: &Backup) {
-    let (config, _) = member.copy_settings();
-    let storages = [(config(), member.host.state.env())];
+    // A restore leaves out no member of its topology.
+    let mut config = member.copy_settings().0();
+    config.topology.members.retain(|entry| entry.id == member.node);
+    let own_island = config.topology.members[0].island.clone();
+    config.topology.islands.retain(|island| island.name == own_island);
+    config.topology.links.clear();
+
+    let storages = [(config, member.host.state.env())];
     if let Err(error) = holm_runtime::restore(backup, backup.cluster(), &storages).await {
         report!("backup matches its index", "member {} can't restore: {error}", member.node);
     }

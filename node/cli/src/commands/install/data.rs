@@ -3,10 +3,11 @@
 
 use super::Layout;
 use super::disk::{self, at};
-use super::source::{DATA, Source};
+use super::source::Source;
 use super::user::{Access, User};
 use crate::commands::data_dir::{belongs_in, has_files};
-use holm_runtime::config::setup::{create_private_directory, parent_directory, toml_string};
+use holm_runtime::config::mark::{self, MARK, MOVING_MARK};
+use holm_runtime::config::setup::{DATA, create_private_directory, parent_directory, toml_string};
 use std::fs::{File, Permissions, TryLockError};
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
@@ -50,7 +51,8 @@ impl<'a> Data<'a> {
         // A flag or a variable may have made the member use `data`, which the setting doesn't name.
         let standard = layout.source.join(DATA);
         let is_named = origin.as_ref().is_some_and(|origin| disk::is_same(origin, &standard));
-        if !layout.is_in_place() && !is_named && has_files(&standard) {
+        if !layout.is_in_place() && !is_named && list_data(&standard)?.iter().any(|it| it.is_file())
+        {
             return Err(format!(
                 "{} has files, but is not the data_dir; set data_dir to \"{DATA}\", or move the \
                  outdated directory aside",
@@ -200,12 +202,27 @@ impl<'a> Data<'a> {
         user.take_directory(copy.path())?;
         Ok(Some(copy))
     }
+
+    /// Moves the mark of a new cluster, if the source has it. With a second mark, the original
+    /// files could form the cluster again.
+    pub(super) fn move_mark(&self, user: &User) -> Result<(), String> {
+        let write = || self.directory.map_or(Ok(()), mark::write);
+        let source = &self.layout.source;
+        mark::move_from(source, write).map_err(at(source))?;
+
+        match self.directory.map(|directory| directory.join(MARK)) {
+            Some(path) if disk::is_callers_own_file(&path) => user.take(&[path]),
+            _ => Ok(()),
+        }
+    }
 }
 
-/// Lists a data directory, without the entries that belong to the directory itself.
+/// Lists a data directory, without the entries that belong to the directory itself, and without
+/// the mark, which is moved instead of copied.
 fn list_data(directory: &Path) -> Result<Vec<PathBuf>, String> {
     let mut paths = disk::list(directory)?;
-    paths.retain(|path| !path.ends_with(LOCK) && !path.ends_with("lost+found"));
+    let skipped = [LOCK, "lost+found", MARK, MOVING_MARK];
+    paths.retain(|path| !skipped.iter().any(|name| path.ends_with(name)));
     Ok(paths)
 }
 

@@ -5,7 +5,7 @@ use super::disk;
 use super::user::{Access, User};
 use crate::commands::Failure;
 use crate::commands::data_dir::{RETIRED_CONFIG, read_settings};
-use holm_runtime::config::setup::{CONFIG, parent_directory};
+use holm_runtime::config::setup::{CONFIG, DATA, parent_directory};
 use holm_server::file;
 use std::fs;
 use std::os::unix::fs::FileTypeExt;
@@ -14,7 +14,6 @@ use zeroize::Zeroizing;
 
 /// The paths that `holm init` writes, from a member's directory.
 const SHARED_TOPOLOGY: &str = "../topology.toml";
-pub(super) const DATA: &str = "data";
 
 /// The directory that is being installed.
 pub(super) struct Source<'a> {

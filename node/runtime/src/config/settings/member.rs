@@ -37,7 +37,7 @@ impl Config {
             let hint = "read the directory with `NodeBuilder::from_dir`";
             match builder_keys.into_iter().find(|(_, is_set)| *is_set) {
                 Some((key, _)) => Err(FileError::new(key, "is not a field of `Config`", hint)),
-                None => settings.to_config(),
+                None => settings.to_config(directory.as_ref()),
             }
         })
     }
@@ -77,7 +77,8 @@ impl Settings {
     }
 
     /// Returns the settings that are fields of `Config`, and reads the files that they name.
-    pub(crate) fn to_config(&self) -> Result<Config, FileError> {
+    /// `directory` is the member's.
+    pub(crate) fn to_config(&self, directory: &Path) -> Result<Config, FileError> {
         let cluster = self.cluster.clone();
         let cluster = cluster.ok_or_else(|| missing_setting("cluster", "cluster = \"NAME\""))?;
         let node = self.node.ok_or_else(|| missing_setting("node", "node = ID"))?;
@@ -90,6 +91,7 @@ impl Settings {
         let relay_rate = self.relay_bytes_per_second;
         Ok(Config {
             storage: self.choose_storage()?,
+            directory: Some(directory.into()),
             listen: listen.map(Listen::Address),
             allow_memory_majority: self.allow_memory_majority,
             election_ticks: self.choose_election_timeout_ms().map_or(base.election_ticks, ticks),

@@ -23,8 +23,10 @@ pub(crate) enum StartMode {
     Bootstrap,
     /// Whenever the storage belongs to no cluster.
     IfNew,
-    /// Like `IfNew`, but a sole founder does not listen for an existing cluster first.
+    /// Like `IfNew`, but needs no mark, and a sole founder does not listen for a cluster first.
     IfNewAtOnce,
+    /// What `IfNew` means for a member that lacks the mark which it needs.
+    OnceMarked,
 }
 
 /// The options of [`NodeBuilder`](crate::NodeBuilder) that concern the driver.

@@ -13,7 +13,8 @@
 //!
 //! A member that has a configuration never announces itself. One survivor in the topology therefore
 //! keeps wiped members from forming a second cluster, whether it is reachable or not.
-//! `listening` covers the survivors that the topology lacks.
+//! `listening` covers the survivors that the topology lacks. If there is no survivor, the lack of
+//! the mark (`config/mark.rs`) keeps the members from announcing themselves.
 //!
 //! With a staged backup, a member announces `Staged` instead of `Ready`.
 //! Once the fingerprints match, the lowest id with a backup chooses the `Origin`, and the others
@@ -181,7 +182,7 @@ impl Formation {
     }
 
     /// Fails if a peer has long had a backup that this member lacks.
-    fn check_backups(
+    pub(super) fn check_backups(
         &mut self,
         setup: &Setup<'_>,
         own: Announcement,

@@ -22,6 +22,8 @@ pub(super) enum Intent {
     Form {
         /// The staged backup, or `None` for an empty cluster.
         backup: Option<Fingerprint>,
+        /// Whether the member lacks the mark, without which it must not take part.
+        awaits_mark: bool,
         /// Whether the member first listens for an existing cluster.
         listens: bool,
         /// Whether the member waits to be added, instead of stopping, if the cluster exists.
@@ -42,8 +44,11 @@ impl Intent {
             return Self::Join;
         }
 
+        // A staged backup takes the place of the mark.
+        let awaits_mark = mode == StartMode::OnceMarked && backup.is_none();
+
         // A member that has lost its disk may have staged the backup again.
-        let may_join = join_if_formed || backup.is_some();
+        let may_join = join_if_formed || awaits_mark || backup.is_some();
 
         // A sole founder has no peer whose absence would prevent a second cluster.
         let is_sole_founder =
@@ -54,6 +59,6 @@ impl Intent {
 
         // With an explicit bootstrap, the operator states that the earlier cluster is gone.
         let known_cluster = known_cluster.filter(|_| mode != StartMode::Bootstrap);
-        Self::Form { backup, listens, may_join, known_cluster }
+        Self::Form { backup, awaits_mark, listens, may_join, known_cluster }
     }
 }

@@ -38,6 +38,10 @@ impl Listener {
         self.has_formed_peer = true;
     }
 
+    pub(super) const fn has_formed_peer(&self) -> bool {
+        self.has_formed_peer
+    }
+
     pub(super) fn caller(&self) -> Option<NodeId> {
         self.last_call.map(|(from, _)| from)
     }

@@ -17,6 +17,8 @@ use holm_raft_core::{Configuration, NodeId};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum Phase {
+    /// The member may have lost its disk, and waits for a cluster, or for the mark of a new one.
+    Unmarked,
     /// The member is to form a cluster, but first waits for the call of an existing one.
     Listening,
     /// The member announces itself, and waits for the others.
@@ -77,6 +79,8 @@ pub(super) enum Event {
     Call(NodeId),
     /// A connected peer has a cluster.
     FormedPeer,
+    /// The storage has received the mark of a new cluster.
+    Marked,
     Announced(Announcement),
     /// A peer has sent the first configuration.
     Formed(Configuration),
@@ -128,6 +132,7 @@ impl Lifecycle {
 
         let phase = match intent {
             Intent::Join => Phase::Joining,
+            Intent::Form { awaits_mark: true, .. } => Phase::Unmarked,
             Intent::Form { listens: true, .. } => Phase::Listening,
             Intent::Form { .. } => Phase::Forming,
         };
@@ -141,11 +146,11 @@ impl Lifecycle {
     /// Says what the current phase does with an input.
     pub(crate) const fn handling(&self, input: InputKind) -> Handling {
         use InputKind::{ForwardedProposal, LocalRead, QuorumRequest, RaftMessage};
-        use Phase::{AwaitingVersion, Forming, Installing, Joining, Listening, Serving};
+        use Phase::{AwaitingVersion, Forming, Installing, Joining, Listening, Serving, Unmarked};
 
         match (self.phase, input) {
             // A member that knows its cluster, or knows of one, must not help to form another.
-            (Listening | Forming, InputKind::Formation) => Handling::Handle,
+            (Unmarked | Listening | Forming, InputKind::Formation) => Handling::Handle,
             (Installing | Joining | AwaitingVersion | Serving, InputKind::Formation) => {
                 Handling::Refuse
             }
@@ -157,7 +162,7 @@ impl Lifecycle {
             (_, RaftMessage) | (Serving, _) => Handling::Handle,
 
             // The initial version must precede all commands, and all views of the state.
-            (Listening | Forming | Installing | Joining, _) if !self.needs_version => {
+            (Unmarked | Listening | Forming | Installing | Joining, _) if !self.needs_version => {
                 Handling::Handle
             }
             (_, QuorumRequest) => Handling::Refuse,
@@ -191,6 +196,10 @@ impl Lifecycle {
     ) -> Result<Option<Action>, Stop> {
         match event {
             _ if !self.handles(InputKind::Formation) => {}
+            Event::Tick(observations) if self.phase == Phase::Unmarked => {
+                return self.on_unmarked_tick(setup, now, observations);
+            }
+            Event::Marked => self.phase = Phase::Listening,
             Event::Tick(observations) => return self.on_tick(setup, now, observations),
             Event::Call(from) => {
                 // An unlisted caller takes precedence, because it needs a marker.
@@ -232,6 +241,32 @@ impl Lifecycle {
         self.phase = phase;
         self.listener = Listener::default();
         self.formation = Formation::default();
+    }
+
+    /// Listens for an existing cluster, without an announcement. What the member hears now keeps a
+    /// later mark from starting a second cluster.
+    fn on_unmarked_tick(
+        &mut self,
+        setup: &Setup<'_>,
+        now: Uptime,
+        observations: Observations,
+    ) -> Result<Option<Action>, Stop> {
+        // The call of an unlisted member may not recur after a restart.
+        let caller = self.listener.caller();
+        let unlisted = caller.filter(|caller| setup.topology.member(caller.0).is_none());
+        if unlisted.is_some() && !observations.has_marker {
+            return Ok(unlisted.map(Action::RecordCaller));
+        }
+
+        if caller.is_some() || self.listener.has_formed_peer() {
+            self.leave_formation(Phase::Joining);
+            return Ok(None);
+        }
+
+        // The peers may be waiting for this member to stage their backup.
+        let own = self.announcement(setup);
+        self.formation.check_backups(setup, own, now.ticks)?;
+        Ok(None)
     }
 
     /// Decides whether the member may form a cluster now.

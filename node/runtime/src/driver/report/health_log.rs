@@ -129,14 +129,14 @@ impl HealthLog {
             Role::Forming => tracing::warn!(
                 node,
                 "the cluster is not formed after {seconds} s; start every member of the topology \
-                 with --bootstrap"
+                 with --bootstrap-if-empty, and see `holm status`"
             ),
             // Only a member that is admitted learns a term.
             Role::Waiting if term == 0 => tracing::warn!(
                 node,
                 "this member has empty storage and is in no cluster; add it (`holm members add`), \
-                 readmit it (`holm members replace {node}`), or, if no member has data, restart \
-                 all with --bootstrap-if-empty"
+                 readmit it (`holm members replace {node}`), or see `holm status` if no member has \
+                 data"
             ),
             _ => tracing::warn!(
                 node,

@@ -375,7 +375,7 @@ fn role_name(cx: &Context, startup: &Startup, stop: Option<&Stop>) -> &'static s
         _ if cx.raft.has_diverged() => Role::Diverged.name(),
         _ if cx.raft.is_repairing() => Role::Repairing.name(),
         Phase::Listening | Phase::Forming | Phase::Installing => Role::Forming.name(),
-        Phase::Joining => Role::Waiting.name(),
+        Phase::Unmarked | Phase::Joining => Role::Waiting.name(),
         Phase::AwaitingVersion | Phase::Serving => cx.raft.status_summary().role,
     }
 }

@@ -14,7 +14,7 @@ impl<S: StateMachine> NodeBuilder<S> {
     /// Returns an error that names the first invalid file and the offending key.
     pub fn from_dir(directory: impl AsRef<Path>) -> Result<Self, FileError> {
         Settings::load(directory.as_ref(), |settings| {
-            let builder = Node::builder(settings.to_config()?);
+            let builder = Node::builder(settings.to_config(directory.as_ref())?);
             let mut builder = builder.adaptive_timeouts(settings.adaptive_timeouts.unwrap_or(true));
             if let Some(proxy) = settings.read_proxy()? {
                 builder = builder.proxy(proxy);

@@ -11,7 +11,7 @@ use crate::config::environment::Environment;
 use crate::config::secrets::read_private_file;
 use crate::config::settings::{ProxyOverrides, with_default_port};
 use crate::config::setup::{
-    self, CONFIG, ENCRYPTED_LINKS_TOML, ListenAddresses, SECRETS, TOPOLOGY,
+    self, CONFIG, DATA, ENCRYPTED_LINKS_TOML, ListenAddresses, SECRETS, TOPOLOGY,
 };
 use crate::config::{Config, Storage};
 use crate::handle::{Deadline, NodeBuilder};
@@ -26,8 +26,6 @@ use std::time::Duration;
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(30);
 /// The wait for silent members, if those that respond know no access rules.
 const SILENT_MEMBER_WAIT: Duration = Duration::from_secs(5);
-/// The subdirectory with the member's storage.
-const DATA: &str = "data";
 
 /// Options for [`NodeBuilder::join`]. An address without a port gets the port 7600.
 #[derive(Clone)]

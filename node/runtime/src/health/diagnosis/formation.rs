@@ -3,6 +3,7 @@
 
 use super::{Cluster, Problem, ProblemCode, Severity, name_members, recovered_epoch};
 use crate::cluster::member_info::placeholder_incarnation;
+use crate::config::mark::NO_DATA_HINT;
 use crate::health::description::{SPLIT_HINT, describe_split, distinct_clusters};
 use crate::health::status::{Role, Status};
 use holm_raft_core::bug;
@@ -26,7 +27,7 @@ impl Cluster<'_> {
         theirs.zip(ours).is_some_and(|(theirs, ours)| theirs.id != ours.id)
     }
 
-    /// Reports that no member has a cluster. A waiting member forms none until it restarts.
+    /// Reports that no member has a cluster. A waiting member forms none without an operator.
     pub(super) fn find_unformed(&self) -> Option<Problem> {
         if self.latest.formed || matches!(self.latest.role(), Role::Repairing | Role::Starting) {
             return None;
@@ -47,11 +48,10 @@ impl Cluster<'_> {
         } else {
             let waiting = name_members(&waiting);
             format!(
-                "if the cluster exists, run `holm topology --update FILE`, and add or replace \
-                 {waiting} through one of them; if no member has data, see \
-                 `holm restore --help` and look for a rescued-*.backup in their data directories, \
-                 or restart {waiting} with --bootstrap-if-empty to form an empty cluster \
-                 (in a program: `form_if_new`)"
+                "an empty member forms no cluster unless it is marked as new. If other \
+                 members have data, run `holm topology --update FILE`, and add or replace \
+                 {waiting} through one of them. Otherwise look for a rescued-*.backup in the data \
+                 directories; {NO_DATA_HINT}"
             )
         };
 

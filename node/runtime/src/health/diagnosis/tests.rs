@@ -198,7 +198,9 @@ fn hints_for_wiped_members_need_no_quorum() {
     assert!(says(&survey, "holm recover") && !says(&survey, "holm members replace"));
 
     let survey = survey.with(1, wipe).with(1, |own| own.role = "forming".into());
-    assert!(says(&survey, "restart members 2, 3 with --bootstrap-if-empty"));
+    assert!(
+        says(&survey, "replace members 2, 3") && says(&survey, "never run, run `holm mark-new`")
+    );
 }
 
 #[test]

@@ -1,5 +1,6 @@
 //! Checks before a disaster recovery whether the cluster could still elect a leader.
 
+use super::RecoverError;
 use crate::cluster::member_info::epoch_of;
 use crate::config::Config;
 use crate::config::environment::Environment;
@@ -11,7 +12,7 @@ use crate::storage::open::OpenError;
 use bytes::Bytes;
 use holm_raft_core::quorum::{Tally, tally};
 use holm_raft_core::{Configuration, EntryId, MemberId};
-use holm_transport::{Inbound, Transport};
+use holm_transport::{EpochMismatch, Inbound, Transport};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use tokio::time::sleep_until;
@@ -27,7 +28,8 @@ pub(super) fn is_quorum(configuration: &Configuration, available: &BTreeSet<Memb
 
 /// Connects to the other members without sending Raft messages, and returns the members that could
 /// help to elect a leader. `own_last` is the last entry of this member, or `None` if this member
-/// can't help. Returns as soon as the members form a quorum, or after `timeout`.
+/// can't help. Returns as soon as the members form a quorum, or after `timeout`. Fails if a
+/// member of another cluster of this name has connected.
 pub(super) async fn find_available_members(
     config: &mut Config,
     env: &Environment,
@@ -35,7 +37,7 @@ pub(super) async fn find_available_members(
     own_last: Option<EntryId>,
     configuration: &Configuration,
     timeout: Duration,
-) -> Result<BTreeSet<MemberId>, OpenError> {
+) -> Result<BTreeSet<MemberId>, RecoverError> {
     // `reached` maps each reachable member to the last entry of its log, once that is known.
     let mut reached = Reached::new();
     if own_last.is_some() {
@@ -51,7 +53,7 @@ pub(super) async fn find_available_members(
     publish_island_addresses(config, env, [configuration]);
     let transport_settings =
         transport_config(config, env, me, epoch_of(configuration), peers).await?;
-    let (transport, mut inbound) = Transport::start(transport_settings)?;
+    let (transport, mut inbound) = Transport::start(transport_settings).map_err(OpenError::from)?;
     transport.set_fallback_addresses(addresses_from_file(config));
 
     let deadline = deadline_after(timeout);
@@ -87,7 +89,14 @@ pub(super) async fn find_available_members(
         }
     }
 
+    let mismatches = transport.take_epoch_mismatches();
     transport.shutdown().await;
+
+    // A second recovery would put a second cluster beside the first.
+    let stranger = mismatches.into_iter().find(|(_, kind)| *kind == EpochMismatch::OtherCluster);
+    if let Some((node, _)) = stranger.filter(|_| !has_quorum(&reached)) {
+        return Err(RecoverError::OtherCluster { node: node.0 });
+    }
     Ok(available(configuration, &reached))
 }
 

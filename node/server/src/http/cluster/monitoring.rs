@@ -198,7 +198,7 @@ fn no_leader_error(status: &Status) -> Problem {
     let detail = format!("member {} is {} and knows no leader", status.node, status.role);
     let hint = match status.role() {
         status::Role::Waiting => {
-            "add this member to its cluster; if there is none, restart it with --bootstrap-if-empty"
+            "add this member to its cluster; if no member has data, see `holm status`"
         }
         status::Role::Stopped => "check this member's log output, fix the cause and restart it",
         _ => "wait for an election, or start the members that are down",

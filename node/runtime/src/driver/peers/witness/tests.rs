@@ -137,16 +137,6 @@ async fn lost_site_is_removed_and_witness_keeps_relaying() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn restore_without_the_only_relay_is_refused() {
-    let (mut sites, new) = (two_sites(), two_sites());
-    let [north, ..] = open_all(&mut sites).await;
-    let backup = north.backup(ReadOptions::default()).await.unwrap();
-    let members = [1, 2].map(|id| (new.config(id), new.env(id)));
-    let error = restore(&backup, &members[0].0.cluster, &members).await.unwrap_err();
-    assert!(error.to_string().starts_with("no quorum of these members can reach"), "{error}");
-}
-
-#[tokio::test(start_paused = true)]
 async fn wiped_witness_gets_snapshot_without_data() {
     let mut sites = two_sites();
     let [north, south, witness] = open_all(&mut sites).await;
@@ -318,9 +308,9 @@ async fn restore_gives_witness_no_data() {
     let backup = north.backup(ReadOptions::default()).await.unwrap();
 
     let mut sites = two_sites();
-    let too_few = || [2, WITNESS].map(|id| (sites.config(id), sites.env(id)));
+    let too_few = || [1, 2].map(|id| (sites.config(id), sites.env(id)));
     let error = restore(&backup, "local", &too_few()).await.unwrap_err();
-    assert!(error.to_string().contains("a witness needs two members"), "{error}");
+    assert!(error.to_string().contains("the topology also has members 3,"), "{error}");
     sites.restore(&backup).await.unwrap();
     let (north, witness) = (sites.open(1).await, sites.open(WITNESS).await);
     assert!(has_key(&north, 1).await);
