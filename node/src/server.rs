@@ -2,7 +2,7 @@
 //!
 //! Most users run the `holm` binary and do not need this module. A program that opens its own
 //! [`Node`](crate::Node) with the built-in [`Store`](crate::store::Store) can serve the same API
-//! with [`http::router`], or with [`http::router_behind`] and the tokens of [`access`].
+//! with [`Admin::store_router`](crate::admin::Admin::store_router).
 
 #[doc(hidden)]
 pub mod client {
@@ -22,21 +22,5 @@ pub mod access {
     //! `courier`.
 
     #[doc(inline)]
-    pub use holm_server::web::access::{KnownToken, Role, TOKENS_MAX, Token, TokenHash, Tokens};
-}
-
-pub mod http {
-    //! A member's HTTP API: the routes of [`router`], behind a [`Gate`] that enforces
-    //! authentication and limits. Any data member can serve any request. The repository's
-    //! `docs/reference/http.md` documents the API.
-
-    #[doc(inline)]
-    pub use holm_server::http::{Gate, Guarded, router, router_behind};
-}
-
-pub mod limits {
-    //! Limits on HTTP connections and requests. Every rejection names the limit that caused it.
-
-    #[doc(inline)]
-    pub use holm_server::limits::{Limits, REQUESTS_PER_SECOND_FOREIGN};
+    pub use holm_server::web::access::{Role, Token, TokenHash};
 }

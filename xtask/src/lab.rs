@@ -240,6 +240,9 @@ fn init(program: &Path, topology: &Path, directory: &Path) -> Result<Map, String
     let mut command = Command::new(program);
     command.args(["init", "--cluster", "lab", "--topology"]).arg(topology);
     command.arg("--dir").arg(directory);
+
+    // Only root can enter the lab's namespaces.
+    command.env("HOLM_AUTH", "off");
     members::stdout_of(command)?;
 
     Map::read(&directory.join("topology.toml"))

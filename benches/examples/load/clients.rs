@@ -7,7 +7,7 @@
 use crate::Random;
 use crate::history::History;
 use crate::workload::{Workload, result_of};
-use holm::server::client::{Client, Endpoint};
+use holm::server::client::{Access, Client, Endpoint};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -43,6 +43,7 @@ struct Task {
 impl Clients {
     /// Spawns `count` clients.
     pub(crate) fn start(
+        access: &Access,
         endpoints: &[Endpoint],
         count: u64,
         history: Arc<History>,
@@ -60,7 +61,7 @@ impl Clients {
                 (endpoints.to_vec(), RETRY_TIMEOUT)
             };
             let task = Task { number, endpoints, timeout, random: random.fork() };
-            tasks.push(tokio::spawn(task.run(Arc::clone(&shared))));
+            tasks.push(tokio::spawn(task.run(Client::with(access.clone()), Arc::clone(&shared))));
         }
         Self { shared, tasks }
     }
@@ -96,8 +97,7 @@ impl Shared {
 
 impl Task {
     /// Sends random operations and records them, until the clients are stopped.
-    async fn run(mut self, shared: Arc<Shared>) -> Result<(), String> {
-        let client = Client::new();
+    async fn run(mut self, client: Client, shared: Arc<Shared>) -> Result<(), String> {
         while !shared.stop_flag.load(Ordering::Relaxed) {
             let step = shared.workload().next(&mut self.random);
             let first = self.random.below(self.endpoints.len() as u64);

@@ -188,7 +188,13 @@ impl Test {
         let start_time = Instant::now();
         let mut random = Random::new(self.seed);
         let endpoints = cluster.endpoints();
-        let clients = Clients::start(&endpoints, self.clients, Arc::clone(history), &mut random);
+        let clients = Clients::start(
+            cluster.access(),
+            &endpoints,
+            self.clients,
+            Arc::clone(history),
+            &mut random,
+        );
 
         let mut nemesis = Nemesis::default();
         let mut target = Target { cluster, network, history };

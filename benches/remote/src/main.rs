@@ -104,11 +104,13 @@ async fn serve(config: &Path) -> StateResult<()> {
 async fn compare(args: &Args) -> StateResult<()> {
     let mut stock = Cluster::start(&args.program, MEMBERS, "", TIMEOUT).await?;
     let leader = stock.leader(TIMEOUT).await?;
-    let http = Subject::Http(Box::default(), stock.endpoint(leader).clone());
+    let http = Subject::Http(Box::new(stock.client().clone()), stock.endpoint(leader).clone());
 
     let mut embedded = Cluster::start(&std::env::current_exe()?, MEMBERS, "", TIMEOUT).await?;
     let leader = embedded.leader(TIMEOUT).await?;
-    let remote = Subject::Remote(Remote::new([embedded.endpoint(leader).to_string()]));
+    let token = embedded.access().token.as_ref().expect("a started cluster has a token");
+    let remote = Remote::new([embedded.endpoint(leader).to_string()]).token(token.reveal());
+    let remote = Subject::Remote(remote);
 
     // An unmeasured round opens the connections and creates the keys.
     http.measure(args).await;

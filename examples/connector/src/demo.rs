@@ -22,11 +22,15 @@ pub async fn run() -> StateResult<()> {
         members.push(start_member(&cluster, id)?);
     }
 
+    let token_file = cluster.join("node1/admin.token");
+    let remote =
+        Remote::<Policies>::new(["127.0.0.1:7681"]).token(std::fs::read_to_string(&token_file)?);
     let policy = Command::Allow { user: "ada".into(), app: "wiki".into(), by: None };
-    if let Err(error) = Remote::<Policies>::new(["127.0.0.1:7681"]).propose(policy).await {
+    if let Err(error) = remote.propose(policy).await {
         return Err(format!("{error}; the logs are in {}", root.keep().display()).into());
     }
 
+    println!("In another terminal: export HOLM_TOKEN_FILE={}", token_file.display());
     println!("Log in as ada. The logs are in {}. Stop with Ctrl-C.", cluster.display());
     Ok(tokio::signal::ctrl_c().await?)
 }

@@ -39,7 +39,7 @@ fn assign_http(cluster: &Path, mut addresses: impl Iterator<Item = String>) -> [
     [1, 2, 3].map(|id| {
         let (path, http) = (cluster.join(format!("node{id}/holm.toml")), addresses.next().unwrap());
         let text = fs::read_to_string(&path).unwrap().replace("http = ", "# ");
-        fs::write(path, format!("{text}http = '{http}'\nsegment_bytes = '8 MiB'\n")).unwrap();
+        fs::write(path, format!("http = '{http}'\nsegment_bytes = '8 MiB'\n{text}")).unwrap();
         http
     })
 }
@@ -285,7 +285,9 @@ fn stock_binary_is_the_witness() {
     let wait_for_standby = || {
         let deadline = Instant::now() + Duration::from_secs(60);
         loop {
-            let output = Command::new(&holm).args(["status", "--endpoint", &http]).output();
+            let mut status = Command::new(&holm);
+            let output =
+                status.args(["status", "--endpoint", &http]).current_dir(directory).output();
             let text = String::from_utf8(output.unwrap().stdout).unwrap();
             if text.contains("is healthy") && text.contains(" witness  ") {
                 return;

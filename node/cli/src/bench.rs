@@ -1,7 +1,7 @@
 //! `holm bench`: starts three members on this machine, and benchmarks the throughput and latency of
 //! counter increments sent to the leader.
 
-use crate::client::{Client, ClientRequest, Endpoint};
+use crate::client::{Access, Client, ClientRequest, Endpoint};
 use crate::cluster::Cluster;
 use crate::commands::{Failure, print};
 use crate::interrupt::until_interrupted;
@@ -103,8 +103,10 @@ async fn run_rounds(args: &BenchArgs) -> Result<(), Failure> {
     for clients in &args.clients {
         let leader = cluster.leader(STARTUP_TIMEOUT).await?;
         let endpoint = cluster.endpoint(leader).clone();
-        measure(&endpoint, *clients, WARM_UP).await?;
-        let round = measure(&endpoint, *clients, Duration::from_secs(args.seconds)).await?;
+        measure(cluster.access(), &endpoint, *clients, WARM_UP).await?;
+        let round =
+            measure(cluster.access(), &endpoint, *clients, Duration::from_secs(args.seconds))
+                .await?;
 
         let row = format_row(&round);
         let row = if args.csv { row.split_whitespace().collect::<Vec<_>>().join(",") } else { row };
@@ -116,6 +118,7 @@ async fn run_rounds(args: &BenchArgs) -> Result<(), Failure> {
 /// Runs `clients` concurrent clients against `endpoint` for `duration`, and collects their
 /// latencies.
 async fn measure(
+    access: &Access,
     endpoint: &Endpoint,
     clients: u64,
     duration: Duration,
@@ -123,8 +126,9 @@ async fn measure(
     let start = Instant::now();
     let end = start + duration;
     let progress = Spinner::timed(format!("{clients} clients"), duration.as_secs());
-    let tasks: Vec<_> =
-        (0..clients).map(|_| tokio::task::spawn(run_client(endpoint.clone(), end))).collect();
+    let spawn =
+        |_| tokio::task::spawn(run_client(Client::with(access.clone()), endpoint.clone(), end));
+    let tasks: Vec<_> = (0..clients).map(spawn).collect();
 
     let mut round =
         RoundResult { clients, elapsed: Duration::ZERO, latencies: Vec::new(), failed: 0 };
@@ -151,8 +155,7 @@ async fn measure(
 
 /// Sends increments over one persistent connection until `end`. Returns the latencies of the
 /// successful requests and the number of failed requests.
-async fn run_client(endpoint: Endpoint, end: Instant) -> (Vec<Duration>, u64) {
-    let client = Client::new();
+async fn run_client(client: Client, endpoint: Endpoint, end: Instant) -> (Vec<Duration>, u64) {
     // Add 1 to the counter `bench`, without an idempotency key.
     let request = ClientRequest::add("bench", 1, None);
 

@@ -5,10 +5,12 @@
 mod ports;
 mod proxy;
 
-use crate::client::{Client, ClientError, ClientRequest, ClientResponse, Endpoint};
+use crate::client::{Access, Client, ClientError, ClientRequest, ClientResponse, Endpoint};
 use holm_runtime::cluster::topology::{Island, Member, Topology};
 use holm_runtime::config::Start;
+use holm_runtime::config::admin_token::{ADMIN_TOKEN, add_admin_tokens};
 use holm_runtime::health::status::Status;
+use holm_server::client::environment::read_token;
 use holm_server::setup::{ListenAddresses, Setup};
 pub use ports::free_ports;
 pub use proxy::{Proxy, ProxyMode};
@@ -38,6 +40,7 @@ const LOG_TAIL_BYTES: usize = 2000;
 pub struct Cluster {
     program: PathBuf,
     members: Vec<MemberProcess>,
+    access: Access,
     client: Client,
     // Declared after `members`, so that the processes are killed before the directory is deleted.
     directory: TempDir,
@@ -79,11 +82,12 @@ pub enum ClusterError {
 struct MemberProcess {
     id: u64,
     http: Endpoint,
+    client: Client,
     child: Option<Child>,
 }
 
 impl Cluster {
-    /// Writes the files for `members` members, starts `program serve --bootstrap` for each, and
+    /// Writes the files and a token for `members` members, starts each with `program serve`, and
     /// waits up to `timeout` for a leader. `settings` is extra TOML for every configuration file,
     /// such as `snapshot_entries = 100`.
     ///
@@ -121,7 +125,10 @@ impl Cluster {
         plan: Plan,
         timeout: Duration,
     ) -> Result<Self, ClusterError> {
+        let topology = plan.topology.clone();
         let mut cluster = Self::create(program, plan)?;
+        cluster.add_tokens(&topology).map_err(system_error("the tokens can't be written"))?;
+
         for id in cluster.ids().collect::<Vec<_>>() {
             cluster.launch(id, Command::new(program), Start::Bootstrap)?;
         }
@@ -130,7 +137,8 @@ impl Cluster {
         Ok(cluster)
     }
 
-    /// Writes the files of the members of `plan`, without starting any process.
+    /// Writes the files of the members of `plan`, without starting any process. The members get no
+    /// token, so the plan's settings must have `[[tokens]]`, `tls_client_ca` or `auth = "off"`.
     ///
     /// # Errors
     /// If a system call fails.
@@ -160,6 +168,7 @@ impl Cluster {
         let mut cluster = Self {
             program: program.to_owned(),
             members: Vec::new(),
+            access: Access::default(),
             client: Client::new(),
             directory,
         };
@@ -169,10 +178,24 @@ impl Cluster {
         Ok(cluster)
     }
 
+    /// Makes the members require a token, and gives it to the clients.
+    fn add_tokens(&mut self, topology: &Topology) -> io::Result<()> {
+        self.access.token = Some(add_admin_tokens(self.directory(), topology)?);
+        self.client = Client::with(self.access.clone());
+
+        // The witness has a token of its own, and must not receive that of the others.
+        for member in &mut self.members {
+            let file = Setup::member_directory(self.directory.path(), member.id).join(ADMIN_TOKEN);
+            let token = read_token(ADMIN_TOKEN, Some(&file)).map_err(io::Error::other)?;
+            member.client = Client::with(Access { token, tls: None });
+        }
+        Ok(())
+    }
+
     /// Adds a stopped member with a new id, whose files the caller puts into the subdirectory
     /// `nodeID`, for example with `holm join`.
     pub fn register(&mut self, id: u64, http: Endpoint) {
-        self.members.push(MemberProcess { id, http, child: None });
+        self.members.push(MemberProcess { id, http, client: self.client.clone(), child: None });
     }
 
     /// Returns the temporary directory that holds all files of the cluster.
@@ -201,7 +224,13 @@ impl Cluster {
         &self.members[self.position_of(id)].http
     }
 
-    /// Returns the HTTP client that the cluster uses.
+    /// Returns the credentials for a further client, which has its own connections.
+    #[must_use]
+    pub const fn access(&self) -> &Access {
+        &self.access
+    }
+
+    /// Returns an HTTP client for the data members.
     #[must_use]
     pub fn client(&self) -> &Client {
         &self.client
@@ -257,7 +286,8 @@ impl Cluster {
         request: &ClientRequest,
         timeout: Duration,
     ) -> Result<ClientResponse, ClientError> {
-        self.client.send(self.endpoint(id), request, timeout).await
+        let member = &self.members[self.position_of(id)];
+        member.client.send(&member.http, request, timeout).await
     }
 
     /// Returns the status of member `id`, or `None` if the member does not respond.

@@ -545,7 +545,7 @@ mod tests {
         for (flags, expected) in [
             ("--ca c", "https://127.0.0.1:7680"),
             ("--cert c --endpoint a/holm", "https://a:443/holm"),
-            ("--ca c --endpoint http://a", "a:7680"),
+            ("--ca c --endpoint http://a", "http://a:7680"),
         ] {
             let line = format!("holm counter get n {flags}");
             let Ok(Cli { command: Command::Counter { client_args, .. } }) = parse(&line) else {

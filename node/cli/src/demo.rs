@@ -8,7 +8,7 @@ pub(crate) mod air_gap;
 pub(crate) mod page;
 pub(crate) mod witness;
 
-use crate::client::{Client, ClientRequest, Endpoint};
+use crate::client::{Access, Client, ClientRequest, Endpoint};
 use crate::cluster::Cluster;
 use crate::commands::Failure;
 use crate::interrupt::until_interrupted;
@@ -73,7 +73,7 @@ async fn run_steps(display: &Display) -> Result<(), Failure> {
     display.print_line(&format!(
         "{CLIENTS} clients increment a counter through all {MEMBERS} members"
     ));
-    let clients = Clients::start(&cluster.endpoints(), CLIENTS, COUNTER);
+    let clients = Clients::start(cluster.access(), &cluster.endpoints(), CLIENTS, COUNTER);
     display.show_count(RUN_BEFORE_KILL, &clients).await;
     kill_and_restart(&mut cluster, leader, &clients, display).await?;
     display.show_count(RUN_AFTER_RESTART, &clients).await;
@@ -255,7 +255,7 @@ struct AcknowledgedAttempt {
 
 impl Clients {
     /// Starts `count` clients, which try the members in different orders.
-    fn start(endpoints: &[Endpoint], count: usize, counter: &str) -> Self {
+    fn start(access: &Access, endpoints: &[Endpoint], count: usize, counter: &str) -> Self {
         let totals = Arc::new(watch::Sender::new(Totals::default()));
         let stop = Arc::new(AtomicBool::new(false));
 
@@ -265,7 +265,7 @@ impl Clients {
             endpoints.rotate_left(first);
             let counter = counter.to_owned();
             let client = CounterClient { number, endpoints, counter, totals: totals.clone() };
-            tokio::task::spawn(client.run(Arc::clone(&stop)))
+            tokio::task::spawn(client.run(Client::with(access.clone()), Arc::clone(&stop)))
         };
         let tasks = (0..count).map(start).collect();
         Self { tasks, totals, stop }
@@ -326,8 +326,7 @@ struct CounterClient {
 impl CounterClient {
     /// Increments the counter until `stop` is set, with a unique idempotency key for each
     /// increment.
-    async fn run(mut self, stop: Arc<AtomicBool>) -> Result<(), String> {
-        let client = Client::new();
+    async fn run(mut self, client: Client, stop: Arc<AtomicBool>) -> Result<(), String> {
         for count in 0_u64.. {
             if stop.load(Ordering::Relaxed) {
                 break;

@@ -4,6 +4,7 @@
 pub mod access;
 pub mod access_settings;
 pub mod activity;
+pub mod admin_token;
 pub(crate) mod blocking;
 pub(crate) mod custom_resources;
 pub mod environment;

@@ -19,10 +19,11 @@ use crate::tls::{WithCertificates, expiry};
 use axum::Router;
 use axum::extract::Request;
 use holm_runtime::cluster::topology::{FileError, Topology};
-use holm_runtime::config::settings::{Settings, with_default_port};
+use holm_runtime::config::settings::{Off, Settings, with_default_port};
 use holm_runtime::config::setup::HTTP_PORT;
 use holm_runtime::handle::{Handle, NodeInternals};
 use holm_runtime::health::certificate::CertificateStatus;
+use holm_runtime::store::Store;
 use holm_runtime::{Node, StateMachine, Stop};
 use holm_transport::listen;
 use rustls::ServerConfig;
@@ -42,8 +43,9 @@ const NO_AUTHENTICATION: &str = "HTTP authentication is disabled: anyone who can
 /// The administrative HTTP API of a member with any state machine: status, membership, snapshots,
 /// verification, backups, claims, session keys, metrics, health checks and the web page.
 ///
-/// The settings and their defaults are those of `holm serve`, so an address that other machines
-/// can reach requires authentication, and tokens require TLS. Clones share their settings.
+/// The settings and their defaults are those of `holm serve`, so clients must authenticate
+/// unless `auth = "off"` is set, and tokens require TLS except on loopback. Clones share their
+/// settings.
 ///
 /// ```no_run
 /// # use {holm_runtime::{Node, StateMachine, StateResult}, holm_server::admin::Admin};
@@ -94,7 +96,8 @@ impl Admin {
     }
 
     /// Like [`from_dir`](Self::from_dir), for a member that is configured in code. `text` needs
-    /// only the HTTP settings, and its paths are relative to the working directory.
+    /// only the HTTP settings, with `[[tokens]]`, `tls_client_ca` or `auth = "off"`. Its paths are
+    /// relative to the working directory.
     ///
     /// # Errors
     /// Names the first invalid or unsafe setting.
@@ -141,10 +144,18 @@ impl Admin {
     /// know their URLs.
     ///
     /// # Errors
-    /// Holm can't tell who reaches your server, so the settings must have `[[tokens]]` or
-    /// `auth = "off"`. They must not have `tls_client_ca`, which the routes can't enforce.
+    /// If the settings have `tls_client_ca`, which the routes can't enforce.
     pub fn router<S: StateMachine>(&self, node: &Node<S>) -> Result<Router, FileError> {
         self.mountable(|| http::admin_router(Arc::clone(&self.gate), node.handle()))
+    }
+
+    /// Like [`router`](Self::router), with the routes for the keys, counters and couriers of the
+    /// built-in store, which `holm serve` has.
+    ///
+    /// # Errors
+    /// As for `router`.
+    pub fn store_router(&self, node: &Node<Store>) -> Result<Router, FileError> {
+        self.mountable(|| http::router_behind(Arc::clone(&self.gate), node.clone()))
     }
 
     /// Builds `routes` for another server, unless the settings would be unsafe there.
@@ -152,13 +163,6 @@ impl Admin {
         if self.guarded != Guarded::No {
             let hint = "use `Admin::serve`, or remove it and check the certificates in your server";
             return Err(FileError::new("tls_client_ca", "a router can't enforce it", hint));
-        }
-
-        if !self.gate.requires_token() && !self.is_auth_off {
-            let problem = "anyone who can reach the router would control the cluster";
-            let hint = "add [[tokens]] (`holm token new` generates one); or add auth = \"off\" if \
-                        your server authenticates its clients";
-            return Err(FileError::new("auth", problem, hint));
         }
 
         Ok(Router::new().fallback_service(routes().map_request(|mut request: Request| {
@@ -227,14 +231,7 @@ impl Admin {
             gate = gate.with_idle_timeout(Duration::from_millis(timeout_ms));
         }
 
-        // `off` is the only value of `auth`. Without it, only a loopback listener may lack
-        // authentication, and requiring known hosts protects that listener from DNS rebinding.
-        let is_auth_off = settings.auth.is_some();
-        let gate = if is_auth_off {
-            gate.with_known_hosts(known_hosts)
-        } else {
-            gate.require_known_hosts(known_hosts)
-        };
+        let gate = gate.with_known_hosts(known_hosts);
         let gate = Arc::new(gate.with_bodies_bytes_max(memory::bodies_bytes_max()));
 
         let client_cas = client_cas(settings)?;
@@ -251,7 +248,7 @@ impl Admin {
             peer_address,
             gate,
             guarded,
-            is_auth_off,
+            is_auth_off: settings.auth == Some(Off::Off),
             tls,
             certificates,
             secrets,

@@ -5,6 +5,7 @@
 mod endpoint;
 pub mod environment;
 mod liveness;
+mod local_tokens;
 #[cfg(any(test, feature = "testing"))]
 pub mod mock;
 mod pools;
@@ -30,6 +31,7 @@ use holm_runtime::storage::backup::NAMED_VERSION;
 use http_body_util::{BodyExt, Full, Limited};
 use hyper::body::Incoming;
 use hyper_util::client::legacy::connect::capture_connection;
+use local_tokens::{INSTALLED_MEMBERS, LocalToken};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use pools::Pools;
 use rustls::ClientConfig;
@@ -118,6 +120,8 @@ pub struct Client {
     /// The position among a name's addresses, or `None` for the address that responded last.
     position: Option<usize>,
     token: Option<Token>,
+    /// The tokens for single endpoints, if there is no `token`.
+    local_tokens: Arc<[LocalToken]>,
     /// Whether TLS is configured, which `https://` endpoints require.
     has_tls: bool,
 }
@@ -140,7 +144,35 @@ impl Client {
     pub fn with(Access { token, tls }: Access) -> Self {
         let has_tls = tls.is_some();
         let pools = Arc::new(Pools::new(tls.unwrap_or_else(crate::tls::untrusting_config)));
-        Self { pools, position: None, token, has_tls }
+        Self { pools, position: None, token, local_tokens: Arc::default(), has_tls }
+    }
+
+    /// Unless the client has a token, looks for those of the members on this machine to which
+    /// `endpoints` belong. Each is sent only to its own member's endpoint.
+    #[must_use]
+    pub fn with_local_tokens(self, endpoints: &[Endpoint]) -> Self {
+        if self.token.is_some() {
+            return self;
+        }
+
+        let found = local_tokens::find(endpoints, ".".as_ref(), INSTALLED_MEMBERS.as_ref());
+        Self { local_tokens: found.into(), ..self }
+    }
+
+    /// Returns the token that requests to `endpoint` carry.
+    ///
+    /// # Errors
+    /// If the token would cross the network in plaintext, and the user has not written `http://`.
+    pub fn token_for(&self, endpoint: &Endpoint) -> Result<Option<&Token>, ClientError> {
+        let local = self.local_tokens.iter().find(|local| local.endpoint == *endpoint);
+        let token = self.token.as_ref().or(local.map(|local| &local.token));
+        if token.is_none() || endpoint.may_receive_token() {
+            return Ok(token);
+        }
+
+        let problem = "the token would be sent unencrypted; specify a CA file with --ca, or write \
+                       http:// before the endpoint if the network is trusted";
+        Err(ClientError { endpoint: endpoint.clone(), problem: problem.into(), sent: Sent::No })
     }
 
     /// Returns a client that uses the next address of the endpoint's name with each attempt.
@@ -258,7 +290,7 @@ impl Client {
         if request.path.starts_with("/v1/backup") {
             builder = builder.header(BACKUP_FORMAT_HEADER, NAMED_VERSION);
         }
-        if let Some(token) = &self.token {
+        if let Some(token) = self.token_for(endpoint)? {
             let bearer = HeaderValue::try_from(format!("Bearer {}", token.reveal()));
             let mut bearer = bearer.expect("a token is ASCII");
             bearer.set_sensitive(true);

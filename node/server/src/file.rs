@@ -216,7 +216,7 @@ pub fn load(
     load_with_auth(path, overrides, http, None)
 }
 
-/// Like [`load`], as if the file had `auth = "off"`.
+/// Like [`load`], with `auth = "off"` as the default for a file without authentication.
 pub fn load_without_auth(
     path: &Path,
     overrides: &Overrides,
@@ -225,7 +225,7 @@ pub fn load_without_auth(
     load_with_auth(path, overrides, http, Some(Off::Off))
 }
 
-/// Loads the configuration. `auth` overrides the setting of that name, which has no flag.
+/// Loads the configuration. `auth` applies unless the file has tokens or client CAs.
 fn load_with_auth(
     path: &Path,
     overrides: &Overrides,
@@ -235,7 +235,10 @@ fn load_with_auth(
     let text = read(path)?;
     let directory = path.parent().unwrap_or(Path::new(""));
     let result = Settings::parse(&text, directory, overrides, http).and_then(|mut settings| {
-        settings.auth = auth.or(settings.auth);
+        if settings.tokens.is_empty() && settings.tls_client_ca.is_none() {
+            settings.auth = settings.auth.or(auth);
+        }
+
         let WithCertificates { config, certificates } = ServeConfig::from_settings(&settings)?;
         let config = ServeConfig { directory: Some(directory.into()), ..config };
         let options = HttpOptions::from_settings(&settings, &config, certificates)?;

@@ -27,7 +27,7 @@ async fn admin_router_responds_after_idle_time() {
 #[tokio::test]
 async fn service_finishes_after_the_removal_of_its_member() {
     let cluster = holm_runtime::testing::Cluster::<Store>::start(2).await;
-    let admin = Admin::from_toml("http = '127.0.0.1:0'").unwrap();
+    let admin = Admin::from_toml("http = '127.0.0.1:0'\nauth = 'off'").unwrap();
 
     let mut has_finished = false;
     let service = async |stopping: Stopping| {
@@ -74,7 +74,7 @@ async fn stopped_member_calls_its_cluster_unavailable() {
 async fn service_fails_after_a_shutdown_only_by_its_own_error() {
     let cluster = holm_runtime::testing::Cluster::<Store>::start(1).await;
     let node = &cluster[1];
-    let admin = Admin::from_toml("http = '127.0.0.1:0'").unwrap();
+    let admin = Admin::from_toml("http = '127.0.0.1:0'\nauth = 'off'").unwrap();
 
     let service = async |stopping: Stopping| {
         node.shutdown().await;

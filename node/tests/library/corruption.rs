@@ -52,7 +52,8 @@ async fn assert_has(cluster: &Cluster<Store>, id: u64, numbers: Range<u64>) {
 /// Returns the status and body of a response from the member's HTTP API.
 async fn get(cluster: &Cluster<Store>, id: u64, path: &str) -> (u16, String) {
     let request = Request::get(path).header("host", "localhost").body(Body::empty()).unwrap();
-    let response = holm::server::http::router(cluster[id].clone()).oneshot(request).await.unwrap();
+    let admin = holm::admin::Admin::from_toml("auth = 'off'").unwrap();
+    let response = admin.store_router(&cluster[id]).unwrap().oneshot(request).await.unwrap();
     let (status, body) = (response.status().as_u16(), to_bytes(response.into_body(), usize::MAX));
     (status, String::from_utf8(body.await.unwrap().into()).unwrap())
 }

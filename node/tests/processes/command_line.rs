@@ -154,7 +154,7 @@ fn shape(value: &serde_json::Value) -> serde_json::Value {
 /// A valid configuration of a member with an empty directory.
 const VALID_CONFIG: &str = "cluster = \"a\"\nnode = 1\ndata_dir = \"data\"\ninsecure = true\n\
     http = \"127.0.0.1:0\"\nmembers = [{ id = 1, island = \"here\" }]\n\
-    islands = [{ name = \"here\" }]\n";
+    islands = [{ name = \"here\" }]\nauth = \"off\"\n";
 const TICKET: &str = "a/4/60rk-4csm-6mv3-ee1s-c5h6-6s35-cst9";
 
 /// At least one failing invocation of each command, with its exit code. `DIR` is a directory that

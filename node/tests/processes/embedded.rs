@@ -115,7 +115,6 @@ fn mounted_routes_keep_their_roles() {
     let node = open(&cluster);
     let routes = |settings: &str| Admin::from_toml(settings)?.router(&node);
     assert_eq!(routes("").unwrap_err().key, "auth");
-    assert_eq!(Admin::from_toml("http = '0.0.0.0'").unwrap_err().key, "auth");
     let routes = routes(&new_token(&cluster, "read")).unwrap();
     let app = Router::new().nest_service("/holm", routes.clone()).merge(routes);
     let address = cluster.endpoint(1).to_string();

@@ -110,7 +110,7 @@ const CASES: &[Case] = &[
 
     Case::Processes(Servers::protect_first,
         (NoAuthentication, "copy [[tokens]] and any tls_client_ca from the configuration of member \
-            1, and restart member 2", Servers::copy_tokens_and_restart)),
+            1, remove auth = \"off\", and restart member 2", Servers::copy_tokens_and_restart)),
     Case::Processes(Servers::add_token_to_first,
         (AccessDiffers, "give all members the same [[tokens]] and tls_client_ca, and send them \
             SIGHUP", Servers::copy_tokens_and_reload)),

@@ -1,7 +1,7 @@
 //! `holm init` and `holm keygen`: the generated files are valid, only their owner can read them,
 //! and no existing file is overwritten.
 
-use crate::support::{Outcome, Run, holm};
+use crate::support::{Outcome, PROGRAM, Run, command, holm};
 use holm::config::{KeyPair, KeyRing, PrivateKey, PublicKey, Security};
 use holm_server::file::{Overrides, ServeConfig, Storage};
 use std::collections::BTreeSet;
@@ -49,16 +49,20 @@ fn files(root: &Path) -> BTreeSet<(PathBuf, u32)> {
 #[test]
 fn init_writes_valid_private_files() {
     let root = temp_dir();
-    let result = run_ok(root.path(), "init --members 3 --dir new --cluster harbour");
+    let script = "umask 0; exec \"$0\" init --members 3 --dir new --cluster harbour";
+    let result =
+        command("sh", "-c").args([script, PROGRAM]).current_dir(&root).ok_without_warning();
     assert!(
         result.contains("    holm serve --bootstrap-if-empty --config new/node2/holm.toml\n"),
         "{result}"
     );
     let mut expected = BTreeSet::from([("new".into(), 0o700), ("new/topology.toml".into(), 0o600)]);
+    expected.insert(("new/client".into(), 0o700));
+    expected.extend(["new/client/admin.token", "new/client/env.sh"].map(|it| (it.into(), 0o600)));
     for id in 1..=3 {
         expected.insert((format!("new/node{id}").into(), 0o700));
         expected.insert((format!("new/node{id}/data").into(), 0o700));
-        for file in ["data/new-cluster", "holm.toml", "member.key", "secrets"] {
+        for file in ["admin.token", "data/new-cluster", "holm.toml", "member.key", "secrets"] {
             expected.insert((format!("new/node{id}/{file}").into(), 0o600));
         }
     }
@@ -159,7 +163,7 @@ fn init_creates_sites_and_witness() {
     let may_dial = [(1, 2), (1, 5), (1, 3), (5, 1)].map(|(a, b)| witness.topology.may_dial(a, b));
     assert_eq!(may_dial, [true, true, false, false]);
     let own_files = files(&root.path().join("new/node5")).into_iter().map(|(path, _)| path);
-    assert!(own_files.eq(["holm.toml", "member.key", "secrets"].map(PathBuf::from)));
+    assert!(own_files.eq(["admin.token", "holm.toml", "member.key", "secrets"].map(PathBuf::from)));
 
     run_ok(root.path(), "init --dir local --witness");
     let second = load(&root.path().join("local"), 2);

@@ -79,7 +79,7 @@ impl Deployment {
     fn holm(&self, id: u64, line: &str) -> Command {
         let mut holm = command("env", &self.localize(id, &self.variables));
         holm.arg(PROGRAM).args(self.localize(id, line).split(' '));
-        holm.current_dir(self.cluster.directory());
+        holm.current_dir(self.cluster.directory()).env("HOLM_AUTH", "off");
         holm
     }
 

@@ -4,6 +4,7 @@
 //!
 //! Even at the `trace` level, the log of a member contains no secrets and no user data.
 
+mod defaults;
 mod limits;
 pub(crate) mod member;
 mod reload;

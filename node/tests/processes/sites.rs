@@ -170,7 +170,7 @@ impl Operator {
              data_dir = 'data'\ntopology = '../new.toml'\nhttp = '{}'\nsegment_bytes = '8MiB'\n",
             cluster.endpoint(machine)
         );
-        cluster.configure(machine, &config);
+        cluster.configure_open(machine, &config);
         let island = BTreeMap::from([(2, "south"), (3, "witness"), (4, "cloud")])[&id];
         let mut entry = format!("members]]\nid = {id}\nisland = '{island}'\nkey = '{key}'\n");
         let topology = cluster.read("new.toml");

@@ -280,7 +280,7 @@ impl Subject {
 fn holm_serve(program: Option<&Path>, start: &Start<'_>, position: usize) -> Command {
     let mut text = format!(
         "cluster = \"bench\"\nnode = {}\ndata_dir = \"data\"\ninsecure = true\n\
-         listen = \"127.0.0.1:{}\"\nhttp = \"127.0.0.1:{}\"\n",
+         listen = \"127.0.0.1:{}\"\nhttp = \"127.0.0.1:{}\"\nauth = \"off\"\n",
         start.id, start.members[position], start.clients[position]
     );
     if start.no_snapshots {

@@ -15,6 +15,8 @@ pub const MEMBERS: usize = 3;
 pub struct Deployment {
     /// The members' HTTP addresses, by id.
     pub endpoints: BTreeMap<usize, String>,
+    /// The contents of the file with the members' token.
+    pub token: String,
     workers: Vec<Process>,
     members: BTreeMap<usize, Process>,
     /// One file for the standard output of each start of a member.
@@ -28,6 +30,7 @@ impl Deployment {
         let peers: Vec<String> = addresses.by_ref().take(MEMBERS).collect();
         let mut deployment = Self {
             endpoints: (1..=MEMBERS).zip(addresses).collect(),
+            token: String::new(),
             workers: Vec::new(),
             members: BTreeMap::new(),
             outputs: Vec::new(),
@@ -36,6 +39,9 @@ impl Deployment {
 
         let status = deployment.command(&["init", "cluster", &peers.join(",")]).status().unwrap();
         assert!(status.success());
+
+        let token_file = deployment.directory.path().join("cluster/node1/admin.token");
+        deployment.token = fs::read_to_string(token_file).unwrap();
 
         for id in 1..=MEMBERS {
             deployment.configure(id);
@@ -97,13 +103,13 @@ impl Deployment {
         let path = self.directory.path().join(format!("cluster/node{id}/holm.toml"));
         let settings = fs::read_to_string(&path).unwrap().replace("http = ", "# http = ");
         let http = &self.endpoints[&id];
-        fs::write(path, format!("{settings}http = '{http}'\nsegment_bytes = '8 MiB'\n")).unwrap();
+        fs::write(path, format!("http = '{http}'\nsegment_bytes = '8 MiB'\n{settings}")).unwrap();
     }
 
     fn command(&self, args: &[&str]) -> Command {
         let mut command = Command::new(env!("CARGO_BIN_EXE_jobs"));
         command.args(args).current_dir(&self.directory);
-        command.env_remove("HOLM_TOKEN").env_remove("HOLM_CA");
+        command.env("HOLM_TOKEN", &self.token).env_remove("HOLM_CA");
         command
     }
 }

@@ -17,7 +17,9 @@ type Results = BTreeMap<u64, String>;
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn every_job_finishes_exactly_once_when_each_member_is_killed() {
     let mut deployment = Deployment::start();
-    let queue = Remote::<Queue>::new(deployment.endpoints.values()).timeout(TIMEOUT);
+    let queue = Remote::<Queue>::new(deployment.endpoints.values())
+        .token(&deployment.token)
+        .timeout(TIMEOUT);
     let mut expected = Results::new();
 
     // The test holds one job itself, so that a lease spans the kills however fast the workers are.
@@ -36,7 +38,9 @@ async fn every_job_finishes_exactly_once_when_each_member_is_killed() {
 
         // A linearizable query shows that the member has caught up, before the next one is killed.
         deployment.start_member(id);
-        let member = Remote::<Queue>::new([&deployment.endpoints[&id]]).timeout(TIMEOUT);
+        let member = Remote::<Queue>::new([&deployment.endpoints[&id]])
+            .token(&deployment.token)
+            .timeout(TIMEOUT);
         assert!(member.query(Query::Counts).await.unwrap().leased > 0);
     }
 

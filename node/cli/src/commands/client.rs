@@ -285,7 +285,8 @@ pub(super) struct ClientArgs {
     /// Makes a write safe to repeat after an unknown outcome [default: random]
     #[arg(long, global = true, value_name = "KEY", value_parser = parse_idempotency_key)]
     idempotency_key: Option<String>,
-    /// Private file containing the access token [default: the token in HOLM_TOKEN]
+    /// Private file containing the access token [default: the token in HOLM_TOKEN, or the local
+    /// member's admin.token, found near the working directory or in /etc/holm]
     #[arg(long, global = true, env = "HOLM_TOKEN_FILE", value_name = "FILE")]
     token_file: Option<PathBuf>,
     /// CA certificates to trust (PEM); makes https:// the default scheme
@@ -571,10 +572,14 @@ impl ClientArgs {
             (None, Some(_)) => return Err("--cert requires --ca".into()),
         };
 
-        Ok(Client::with(Access {
-            token: read_token("--token-file", self.token_file.as_deref())?,
-            tls,
-        }))
+        let token = read_token("--token-file", self.token_file.as_deref())?;
+        let client = Client::with(Access { token, tls }).with_local_tokens(self.endpoints());
+
+        // An unusable endpoint must not stay unnoticed until the others fail.
+        for endpoint in self.endpoints() {
+            client.token_for(endpoint)?;
+        }
+        Ok(client)
     }
 }
 

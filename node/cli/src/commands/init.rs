@@ -1,14 +1,17 @@
-//! `holm init`: generates the configuration files, keys and shared secret of a new cluster.
+//! `holm init`: generates the configuration files, keys, secret and tokens of a new cluster.
 
+mod client;
 mod tls;
 
 use super::{Failure, print};
 use clap::{ArgGroup, Args};
 use holm_runtime::cluster::topology::{FileError, MEMBER_PORT, Member, Topology, with_port};
-use holm_runtime::config::setup::is_loopback;
+use holm_runtime::config::admin_token::{AUTH_OFF_TOML, add_admin_tokens, append_settings};
+use holm_runtime::config::settings::Off;
+use holm_runtime::config::setup::{default_http_address, is_loopback};
 use holm_runtime::health::fault_tolerance::topology_warnings;
 use holm_server::file::{check_cluster_name, read};
-use holm_server::setup::{Setup, parent_directory};
+use holm_server::setup::{Setup, parent_directory, sync_directory};
 use holm_server::terminal::{escape, format_warnings, shell_path};
 use std::fmt::Write as _;
 use std::net::IpAddr;
@@ -37,10 +40,15 @@ Examples:
       --witness cloud.example.com
   holm init --dir harbour --members 4 --witness              (two sites on this machine)
 
-With --tls, a name for --host may begin with `*.`. A witness gets neither a certificate nor the
-token, and serves plain HTTP on loopback. To use another HTTPS port, change `http` in the member's
-holm.toml, and HOLM_ENDPOINT in client/env.sh. If you move client/, source that script from bash or
-zsh, or from its own directory.
+Clients need the token in client/admin.token, which `. client/env.sh` selects. If you move client/,
+source that script from bash or zsh, or from its own directory. A witness has a token of its own.
+
+Without --tls, members serve HTTP on loopback, and each has a copy of its token, which the commands
+find by themselves. With HOLM_AUTH=off, such members get auth = \"off\" instead, and serve everyone.
+
+With --tls, a name for --host may begin with `*.`. A witness gets no certificate, and serves plain
+HTTP on loopback. To use another HTTPS port, change `http` in the member's holm.toml, and
+HOLM_ENDPOINT in client/env.sh.
 
 Members that share a machine get HTTP ports that count up from 7681.";
 
@@ -91,8 +99,7 @@ pub(super) struct InitArgs {
     /// Cluster name
     #[arg(long, value_name = "NAME", default_value = "holm")]
     cluster: String,
-    /// Serve HTTPS on the members' addresses: also create a CA, certificates, an admin token and
-    /// the client's settings
+    /// Serve HTTPS on the members' addresses: also create a CA and certificates
     #[arg(long)]
     tls: bool,
     /// Further host name or IP address for all certificates, or with ID= for that member's; repeat
@@ -121,15 +128,16 @@ pub(super) fn run(args: &InitArgs) -> Result<(), Failure> {
     let topology = build_topology(args).map_err(Failure::usage)?;
     tls::check_hosts(&args.host, &topology).map_err(Failure::usage)?;
     check_dir(dir).map_err(Failure::usage)?;
+    let auth = auth_from_env()?;
 
     let setup = Setup::generate(&args.cluster, topology);
     let create = || {
         std::fs::create_dir_all(parent_directory(dir))?;
-        if args.tls {
-            return tls::create(&setup, &args.host, dir);
+        match auth {
+            _ if args.tls => tls::create(&setup, &args.host, dir),
+            None => create_with_tokens(&setup, dir),
+            Some(Off::Off) => create_without_auth(&setup, dir),
         }
-        setup.create(dir)?;
-        Ok(String::new())
     };
 
     // An interruption must not leave a temporary file with secrets behind.
@@ -140,6 +148,43 @@ pub(super) fn run(args: &InitArgs) -> Result<(), Failure> {
     })?;
 
     print((next_steps(&setup, dir, &args.cluster) + &client_steps).as_bytes())
+}
+
+/// Reads `HOLM_AUTH`, with which a new member gets `auth = "off"` in place of a token.
+pub(super) fn auth_from_env() -> Result<Option<Off>, Failure> {
+    match std::env::var_os("HOLM_AUTH").filter(|value| !value.is_empty()) {
+        None => Ok(None),
+        Some(value) if value == "off" => Ok(Some(Off::Off)),
+        Some(_) => Err(Failure::usage("HOLM_AUTH: the only value is `off`; correct or unset it")),
+    }
+}
+
+/// Creates a cluster that serves plain HTTP on loopback. Returns the instructions for clients.
+fn create_with_tokens(setup: &Setup, dir: &Path) -> Result<String, Failure> {
+    let topology = setup.topology();
+    let data_members = topology.members.iter().filter(|member| !member.is_witness());
+    let url = |member: &Member| format!("http://{}", default_http_address(topology, member));
+    let urls: Vec<_> = data_members.map(url).collect();
+
+    setup.create(dir, |temporary| {
+        let token = add_admin_tokens(temporary, topology)?;
+        client::write(temporary, dir, &urls, &token)?;
+        sync_directory(temporary)
+    })?;
+
+    let commands = client::first_commands(dir);
+    Ok(format!("\nclient/ has the admin token and the client's settings:\n{commands}"))
+}
+
+/// Like [`create_with_tokens`], for members that serve everyone.
+fn create_without_auth(setup: &Setup, dir: &Path) -> Result<String, Failure> {
+    setup.create(dir, |temporary| {
+        for member in &setup.topology().members {
+            append_settings(&Setup::member_directory(temporary, member.id), AUTH_OFF_TOML)?;
+        }
+        Ok(())
+    })?;
+    Ok("\nBecause of HOLM_AUTH=off, clients need no token.\n".into())
 }
 
 /// Builds the topology from `--topology` or from the other flags, and validates it.

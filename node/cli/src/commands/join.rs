@@ -2,7 +2,7 @@
 //! an interrupted attempt, running the command again reuses the private key.
 
 use super::data_dir::RETIRED_CONFIG;
-use super::init::serve_command;
+use super::init::{auth_from_env, serve_command};
 use super::settings::{MemberOverrides, describe_data_dir};
 use super::{Failure, parse_member_address, print};
 use clap::Args;
@@ -41,13 +41,10 @@ If the cluster uses TLS and the files are missing, the member refuses to start u
 Only on loopback, and without client certificates, does it serve plain HTTP instead, and it still
 requires a token.
 
-The settings auth = \"off\" and tls = \"off\" are never copied, and a witness gets no access rules.
-The new member has no authentication only if no connected data member has any. The command names the
-disconnected members, which it can't check.
-
-A member that serves no HTTP API reports no rules. Unless another member has authentication, the
-command then copies nothing, and warns. A compromised witness can pose as such a member, so always
-heed that warning.";
+A witness gets none of the cluster's access rules. It has a token of its own, in admin.token in
+--dir. So has a member whose cluster has no authentication, or reports no rules. With HOLM_AUTH=off,
+these members get auth = \"off\" instead, and serve everyone. The setting tls = \"off\" is never
+copied.";
 
 const TOPOLOGY_REMINDER: &str = "Run `holm topology --update FILE` on the other members' topology files, \
     because a restore takes its members from them.\n";
@@ -132,6 +129,7 @@ pub(super) async fn run(args: &JoinArgs) -> Result<(), Failure> {
         return Err(format!("{problem}; for a new member, choose another --dir").into());
     }
 
+    let auth = auth_from_env()?;
     let (proxy, proxy_login) = args.outbound.load().map_err(Failure::usage)?.unzip();
     let (storage, storage_line) = choose_storage(args)?;
     let security = prepare_credentials(args)?;
@@ -155,15 +153,14 @@ pub(super) async fn run(args: &JoinArgs) -> Result<(), Failure> {
 
     // The witness serves no data, and is not trusted with the tokens.
     let is_witness = config.is_witness();
-    let access = if is_witness {
-        AccessSettings::default()
-    } else {
+    let mut rules = None;
+    if !is_witness {
         let timeout = args.timeout.saturating_sub(started.elapsed());
-        let rules =
+        let result =
             fetch_access_rules(&mut config, &env, &args.ticket, &args.member, timeout).await;
-        let rules = rules.map_err(|error| fetch_error(node, error))?;
-        AccessSettings::create(rules, &args.dir, &args.http)?
-    };
+        rules = result.map_err(|error| fetch_error(node, error))?;
+    }
+    let access = AccessSettings::create(rules, &args.dir, &args.http, auth)?;
 
     let notice = if is_witness { WITNESS_NOTICE } else { "" };
     let mut text = format!("{notice}{}", render_config(args, &config, &storage_line, &access));
@@ -174,7 +171,7 @@ pub(super) async fn run(args: &JoinArgs) -> Result<(), Failure> {
     text += &access.toml;
 
     // `holm.toml` is written last, because its presence means that the member has joined. The write
-    // is atomic, because a truncated file could be valid and lack the tokens.
+    // is atomic, because a truncated file could be valid and lack a token's limits.
     write_topology(&args.dir.join("topology.toml"), &config.topology)?;
     write_new(&config_path, text.as_bytes())?;
 

@@ -160,7 +160,7 @@ fn run_member(args: &ServeArgs, log: &Log) -> Result<(), Failure> {
         }
     };
 
-    let load_file = if args.no_auth { file::load_without_auth } else { file::load };
+    let load_file = if args.dev { file::load_without_auth } else { file::load };
     let load = || load_file(&path, &overrides, &args.http);
     let (config, http_options) = load().map_err(Failure::usage)?;
     let member = config.clone().into_config(Start::Join);

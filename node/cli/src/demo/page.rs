@@ -136,14 +136,15 @@ impl Demo {
 
         let endpoints: BTreeMap<_, _> = cluster.ids().zip(cluster.endpoints()).collect();
         let all_endpoints: Vec<_> = endpoints.values().cloned().collect();
-        let clients = Clients::start(&all_endpoints, CLIENTS, COUNTER);
+        let clients = Clients::start(cluster.access(), &all_endpoints, CLIENTS, COUNTER);
+        let client = cluster.client().clone();
         Ok(Self {
             cluster: Mutex::new(cluster),
             endpoints,
             proxies,
             faults: Mutex::default(),
             clients,
-            client: Client::new(),
+            client,
         })
     }
 

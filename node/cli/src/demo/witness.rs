@@ -61,7 +61,7 @@ async fn run_steps(display: &Display) -> Result<(), Failure> {
     let marker = format!("secret-{}", random_key());
     let endpoints = SITES.map(|site| cluster.endpoint(site.id).clone());
     display.print_line(&format!("{CLIENTS} clients increment the counter {marker}"));
-    let clients = Clients::start(&endpoints, CLIENTS, &marker);
+    let clients = Clients::start(cluster.access(), &endpoints, CLIENTS, &marker);
 
     for (site, survivor) in [(NORTH, SOUTH), (SOUTH, NORTH)] {
         display.show_count(RUN_TIME, &clients).await;

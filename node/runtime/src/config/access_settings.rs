@@ -2,7 +2,10 @@
 
 use crate::cluster::topology::FileError;
 use crate::config::access::{AccessRules, ReportedRules};
-use crate::config::settings::FileToken;
+use crate::config::admin_token::{
+    ADMIN_TOKEN, AUTH_OFF_TOML, TOKENS_HEADER, admin_entry, load_or_create_token,
+};
+use crate::config::settings::{FileToken, Off};
 use crate::config::setup::{is_loopback, replace_private_file, toml_string};
 use base64ct::{Base64, Encoding};
 use std::path::Path;
@@ -12,11 +15,6 @@ const PRIVATE_KEY: &str = "tls.key";
 const CLIENT_CAS: &str = "client-ca.pem";
 /// The number of bytes that fill a PEM line of 64 characters.
 const PEM_LINE_BYTES: usize = 48;
-
-const TOKENS_HEADER: &str = "\n# Other settings go above the first [[tokens]].\n";
-const UNKNOWN_RULES: &str = "the cluster's access rules are unknown, because a member serves no \
-    HTTP API; if the cluster has [[tokens]] or tls_client_ca, copy them into holm.toml before you \
-    start this member";
 
 /// A new member's settings for authentication and TLS.
 #[derive(Default)]
@@ -32,28 +30,33 @@ pub struct AccessSettings {
 }
 
 impl AccessSettings {
-    /// Converts the cluster's rules, if they are known, and writes the files to which the settings
-    /// refer into `dir`. `http` is the address of the member's HTTP API.
+    /// Converts the cluster's rules, and writes the files to which the settings refer into `dir`.
+    /// `http` is the address of the member's HTTP API.
+    ///
+    /// If the rules are unknown or have no authentication, the member gets a token of its own,
+    /// unless `auth` turns authentication off.
     pub fn create(
         report: Option<ReportedRules>,
         dir: &Path,
         http: &str,
+        auth: Option<Off>,
     ) -> Result<Self, FileError> {
-        let Some(report) = report else {
-            // Closing the member would break the scripts that grow an open, older cluster.
-            let mut settings = Self::from_rules(&AccessRules::default(), dir, http)?;
-            settings.warnings.push(UNKNOWN_RULES.into());
+        let rules = report.map(|report| report.rules).unwrap_or_default();
+        let mut settings = Self::from_rules(&rules, dir, http)?;
+        if settings.has_authentication {
             return Ok(settings);
-        };
-
-        let mut settings = Self::from_rules(&report.rules, dir, http)?;
-        for id in report.unchecked {
-            settings.warnings.push(format!(
-                "this member has no authentication, like all connected members, but member {id} \
-                 is not connected; if it has [[tokens]] or tls_client_ca, copy them into holm.toml"
-            ));
         }
-        Ok(settings)
+
+        if auth == Some(Off::Off) {
+            settings.toml += AUTH_OFF_TOML;
+            settings.report += "Clients need no token.\n";
+            return Ok(settings);
+        }
+
+        let path = dir.join(ADMIN_TOKEN);
+        settings.toml += &admin_entry("local", &load_or_create_token(dir)?);
+        settings.report += &format!("Clients need this member's own token, {}.\n", path.display());
+        Ok(Self { has_authentication: true, ..settings })
     }
 
     /// Builds the settings of a member in `dir` that serves HTTP on the address `http`.
@@ -132,6 +135,34 @@ fn certificate_pem(der: &[u8]) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::config::token::Token;
+
+    #[test]
+    fn member_without_the_clusters_tokens_gets_its_own() {
+        let open = ReportedRules { rules: AccessRules::default(), unchecked: Vec::new() };
+        for report in [None, Some(open)] {
+            let dir = tempfile::tempdir().unwrap();
+            let create = |auth| {
+                AccessSettings::create(report.clone(), dir.path(), "127.0.0.1:1", auth).unwrap()
+            };
+            assert_eq!(create(Some(Off::Off)).toml, AUTH_OFF_TOML);
+
+            let toml = create(None).toml;
+            let text = std::fs::read_to_string(dir.path().join(ADMIN_TOKEN)).unwrap();
+            assert!(toml.contains(&text.trim().parse::<Token>().unwrap().hash().to_string()));
+            assert_eq!(create(None).toml, toml, "a repeated join keeps the token");
+        }
+    }
+
+    #[test]
+    fn auth_off_never_opens_a_member_of_a_closed_cluster() {
+        let dir = tempfile::tempdir().unwrap();
+        let rules = AccessRules { client_cas: [vec![1]].into(), ..AccessRules::default() };
+        let report = Some(ReportedRules { rules, unchecked: Vec::new() });
+
+        let settings = AccessSettings::create(report, dir.path(), "a:1", Some(Off::Off)).unwrap();
+        assert!(settings.toml.contains("tls_client_ca") && !settings.toml.contains("auth"));
+    }
 
     #[test]
     fn missing_certificate_is_tolerated_only_on_loopback_without_client_cas() {

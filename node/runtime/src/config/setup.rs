@@ -4,6 +4,7 @@
 
 use crate::cluster::topology::{FileError, Island, Link, Member, Topology};
 use crate::config::Config;
+use crate::config::admin_token::add_admin_tokens;
 use crate::config::mark;
 use crate::config::secrets::{load_security, read_private_file};
 use crate::config::security::Security;
@@ -21,7 +22,7 @@ pub const HTTP_PORT: u16 = 7680;
 /// The maximum length of a cluster's name, in bytes.
 pub const CLUSTER_BYTES_MAX: usize = 64;
 /// The name of the topology file that all members share.
-pub(crate) const TOPOLOGY: &str = "topology.toml";
+pub const TOPOLOGY: &str = "topology.toml";
 /// The name of the configuration file in a member's directory.
 pub const CONFIG: &str = "holm.toml";
 /// The name of the file with the cluster's secrets in a member's directory.
@@ -74,10 +75,15 @@ impl Setup {
 
     /// Atomically creates `directory` with all of the cluster's files. The files are written to a
     /// temporary directory that is then renamed, so an interruption leaves no partial result.
+    /// `complete` can add to that directory before the rename.
     ///
     /// # Errors
     /// Fails on an I/O error, or if `directory` exists and is not an empty directory.
-    pub fn create(&self, directory: &Path) -> io::Result<()> {
+    pub fn create(
+        &self,
+        directory: &Path,
+        complete: impl FnOnce(&Path) -> io::Result<()>,
+    ) -> io::Result<()> {
         let parent = parent_directory(directory);
         // The secret's id is a public fingerprint of the random secret, and makes the name unique.
         let temporary = parent.join(format!(".holm-init-{}", self.secret.id()));
@@ -88,7 +94,8 @@ impl Setup {
             http: default_http_address(&self.topology, member),
         };
         // The empty string adds no extra settings to the members' configuration files.
-        let write_result = self.write(&temporary, addresses, "");
+        let write_result =
+            self.write(&temporary, addresses, "").and_then(|()| complete(&temporary));
 
         if cfg!(windows) {
             // Windows cannot rename onto an existing directory, so remove the target first.
@@ -408,6 +415,9 @@ impl Config {
     /// [form the cluster](crate::NodeBuilder::form_if_new) once. Another call changes nothing in
     /// an existing directory, so it can't renew that mark.
     ///
+    /// The file `admin.token` beside `holm.toml` has the token that the member's HTTP API requires.
+    /// The data members share that token, and a witness has its own.
+    ///
     /// For two sites and a witness, pass [`Topology::from_sites`] with
     /// [`with_witness`](Topology::with_witness). `holm serve` can run the witness's directory.
     ///
@@ -423,7 +433,9 @@ impl Config {
         check_cluster_name(cluster)?;
         topology.check()?;
 
-        Setup::generate(cluster, topology).create(directory).map_err(|error| {
+        let setup = Setup::generate(cluster, topology);
+        let add_tokens = |files: &Path| add_admin_tokens(files, setup.topology()).map(drop);
+        setup.create(directory, add_tokens).map_err(|error| {
             let hint = "choose a directory that does not exist yet";
             FileError::new("", format!("cannot be created: {error}"), hint).in_file(directory)
         })

@@ -117,7 +117,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn reload_without_a_file_is_no_problem() {
         let cluster = Cluster::<Counter>::start(1).await;
-        let admin = Admin::from_toml("").unwrap();
+        let admin = Admin::from_toml("auth = 'off'").unwrap();
         let node = holm_runtime::handle::NodeInternals::handle(&cluster[1]);
 
         assert_eq!(Reloader { admin: &admin, node, load: || None }.reload().await, [NO_FILE]);

@@ -1,7 +1,7 @@
 //! [`Endpoint`]: the URL of a member's HTTP API, or of a reverse proxy in front of the API.
 
 use holm_runtime::cluster::topology::with_port;
-use holm_runtime::config::setup::HTTP_PORT;
+use holm_runtime::config::setup::{HTTP_PORT, is_loopback};
 use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
 use std::fmt;
 
@@ -32,7 +32,10 @@ pub struct Endpoint {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Scheme {
+    /// Plain HTTP that the user has asked for, or that stays on this machine.
     Http,
+    /// Plain HTTP to another machine, only because the user has named no scheme.
+    AssumedHttp,
     Https,
 }
 
@@ -43,11 +46,10 @@ impl Endpoint {
     /// # Errors
     /// Returns a description of the problem if the text is not a valid endpoint.
     pub fn parse(text: &str) -> Result<Self, String> {
-        Self::parse_with_default(text, Scheme::Http)
+        Self::parse_with_default(text, Scheme::AssumedHttp)
     }
 
-    /// Like [`parse`](Self::parse), for a client with TLS settings. The default scheme is `https`,
-    /// so that a token travels in plaintext only on request.
+    /// Like [`parse`](Self::parse), for a client with TLS settings. The default scheme is `https`.
     #[doc(hidden)]
     pub fn parse_for_tls(text: &str) -> Result<Self, String> {
         Self::parse_with_default(text, Scheme::Https)
@@ -70,15 +72,21 @@ impl Endpoint {
 
         let default_port = match scheme {
             _ if path.is_empty() => HTTP_PORT,
-            Scheme::Http => HTTP_SCHEME_PORT,
+            Scheme::Http | Scheme::AssumedHttp => HTTP_SCHEME_PORT,
             Scheme::Https => HTTPS_SCHEME_PORT,
         };
-        Ok(Self { scheme, authority: with_port(authority, default_port)?, path })
+        let authority = with_port(authority, default_port)?;
+
+        let scheme = match scheme {
+            Scheme::AssumedHttp if is_loopback(&authority) => Scheme::Http,
+            scheme => scheme,
+        };
+        Ok(Self { scheme, authority, path })
     }
 
     /// Returns a placeholder for an error that concerns no endpoint.
     pub(super) fn none() -> Self {
-        Self { scheme: Scheme::Http, authority: "none".into(), path: String::new() }
+        Self { scheme: Scheme::AssumedHttp, authority: "none".into(), path: String::new() }
     }
 
     pub(super) fn host(&self) -> &str {
@@ -89,6 +97,16 @@ impl Endpoint {
         self.scheme == Scheme::Https
     }
 
+    pub(super) fn is_loopback(&self) -> bool {
+        is_loopback(&self.authority)
+    }
+
+    /// Returns whether a token may be sent here. It leaves this machine in plaintext only if the
+    /// user has written `http://`.
+    pub(super) fn may_receive_token(&self) -> bool {
+        self.scheme != Scheme::AssumedHttp
+    }
+
     /// Returns the endpoint as a URL without a trailing slash.
     pub(super) fn url(&self) -> String {
         let scheme = if self.uses_tls() { "https" } else { "http" };
@@ -96,11 +114,13 @@ impl Endpoint {
     }
 }
 
+/// Omits the scheme if the text means the same without it.
 impl fmt::Display for Endpoint {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.scheme {
-            Scheme::Http => write!(f, "{}{}", self.authority, self.path),
             Scheme::Https => f.write_str(&self.url()),
+            Scheme::Http if !self.is_loopback() => f.write_str(&self.url()),
+            Scheme::Http | Scheme::AssumedHttp => write!(f, "{}{}", self.authority, self.path),
         }
     }
 }

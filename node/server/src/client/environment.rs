@@ -24,10 +24,12 @@ impl<S: StateMachine> Remote<S> {
     /// | `HOLM_CA` | the file for [`tls`](Self::tls) |
     /// | `HOLM_CERT`, `HOLM_CERT_KEY` | the further files for [`mutual_tls`](Self::mutual_tls) |
     ///
+    /// Without a token, it finds those of the members on this machine, as the command does.
+    ///
     /// # Errors
     /// Names the first invalid variable or file.
     pub fn from_env() -> Result<Self, FileError> {
-        Self::from_variables(variable)
+        Self::from_variables(variable).map(Self::with_local_tokens)
     }
 
     fn from_variables(variable: impl Fn(&str) -> Option<OsString>) -> Result<Self, FileError> {

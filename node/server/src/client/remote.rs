@@ -42,7 +42,7 @@ const TLS_LABELS: FileLabels = FileLabels { cert: "certificate", key: "key", ca:
 /// ```no_run
 /// # use {holm_runtime::{Error, StateMachine}, holm_server::client::Remote};
 /// # async fn run<Counter: StateMachine<Command = i64>>(token: &str) -> Result<(), Error> {
-/// let counter = Remote::<Counter>::new(["a:8000/holm", "b:8000/holm"]).token(token);
+/// let counter = Remote::<Counter>::new(["http://a:8000/holm", "http://b:8000/holm"]).token(token);
 /// let sum = counter.propose(2).await?.reply;
 /// # Ok(())
 /// # }
@@ -110,6 +110,9 @@ impl<S: StateMachine> Remote<S> {
 
     /// Sets the bearer token, which may be the contents of a file from `holm token new --out`. If
     /// the text has no token, every call fails at once with [`Error::Rejected`].
+    ///
+    /// An endpoint on another machine gets the token only through [TLS](Self::tls), or if it begins
+    /// with `http://`. Otherwise the call is rejected before anything is sent.
     #[must_use]
     pub fn token(self, token: impl AsRef<str>) -> Self {
         match parse_token(token.as_ref()) {
@@ -192,6 +195,13 @@ impl<S: StateMachine> Remote<S> {
             let hint = "use the members' `Answer` type";
             rejected(QUERY_FAILED, format!("the answer can't be decoded: {cause}; {hint}"))
         })
+    }
+
+    /// See [`Client::with_local_tokens`].
+    pub(super) fn with_local_tokens(mut self) -> Self {
+        let transport = Arc::make_mut(&mut self.transport);
+        transport.client = transport.client.clone().with_local_tokens(&transport.endpoints);
+        self
     }
 
     fn check_settings(&self) -> Result<(), Error> {

@@ -182,3 +182,25 @@ fn random_keys_differ_and_are_ascii() {
     assert_ne!(one, two);
     assert!(one.len() == 2 * KEY_RANDOM_BYTES && one.bytes().all(|byte| byte.is_ascii_graphic()));
 }
+
+#[test]
+fn token_leaves_the_machine_in_plaintext_only_on_request() {
+    let client = Client::with(Access { token: Some(Token::generate().unwrap()), tls: None });
+    for (text, is_sent) in [
+        ("north", false),
+        ("10.0.0.1:7680/holm", false),
+        ("[fd00::1]", false),
+        ("localhost.example", false),
+        ("127.0.0.1.example", false),
+        ("http://north", true),
+        ("localhost", true),
+        ("127.0.0.9:1", true),
+        ("[::1]", true),
+    ] {
+        // A printed endpoint must mean the same as the original.
+        let endpoint = Endpoint::parse(&Endpoint::parse(text).unwrap().to_string()).unwrap();
+        let request = client.build_request(&endpoint, &write(), None);
+        assert_eq!(request.is_ok(), is_sent, "{text}");
+        assert!(Client::new().build_request(&endpoint, &write(), None).is_ok(), "{text}");
+    }
+}

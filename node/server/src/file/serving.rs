@@ -47,7 +47,7 @@ pub(crate) fn read_serving(
 ) -> Result<WithCertificates<Serving>, FileError> {
     let tokens = parse_tokens(&settings.tokens)?;
     origins(settings)?;
-    check_access(settings, &tokens, http)?;
+    check_access(settings, &tokens)?;
     check_encryption(settings, &tokens, http)?;
 
     let ca = &settings.tls_client_ca;
@@ -69,10 +69,10 @@ pub(crate) fn read_serving(
     Ok(WithCertificates { config, certificates })
 }
 
-/// Rejects a configuration that lets other machines send requests without a token or client
-/// certificate, unless `auth = "off"` is set. Also rejects `auth = "off"` combined with
-/// authentication.
-fn check_access(settings: &Settings, tokens: &Tokens, http: &str) -> Result<(), FileError> {
+/// Rejects a configuration without tokens or client certificates, unless `auth = "off"` is set.
+/// Loopback is no exception, because every user and process of the machine can reach it. Also
+/// rejects `auth = "off"` combined with authentication.
+fn check_access(settings: &Settings, tokens: &Tokens) -> Result<(), FileError> {
     let needs_certificate = settings.tls_client_ca.is_some();
     let has_auth = needs_certificate || !tokens.is_empty();
     match settings.auth {
@@ -81,13 +81,13 @@ fn check_access(settings: &Settings, tokens: &Tokens, http: &str) -> Result<(), 
             let problem = format!("contradicts {other}, which enables authentication");
             Err(FileError::new("auth", problem, "remove one of the two"))
         }
-        None if !has_auth && !is_loopback(http) => {
-            let problem = format!(
-                "other machines can reach http = \"{http}\", and can read and change all \
-                 data without authentication"
-            );
-            let hint = "add [[tokens]] (`holm token new` generates one), or tls_client_ca; or \
-                        add auth = \"off\" to accept that";
+        None if !has_auth => {
+            let problem = "there is no token, so anyone who can connect could read and change all \
+                           data, including every user of this machine";
+            let hint = "run `holm token new --name admin --role admin --out admin.token`, and \
+                        append the [[tokens]] that it prints to the settings (data members \
+                        share a token, and a witness has its own); or put auth = \"off\" at \
+                        their top, to serve everyone";
             Err(FileError::new("auth", problem, hint))
         }
         _ => Ok(()),

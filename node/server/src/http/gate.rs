@@ -37,8 +37,6 @@ pub struct Gate {
     guarded: Guarded,
     /// The host names under which a browser may load this member's own web page.
     known_hosts: KnownHosts,
-    /// Whether every request must use one of `known_hosts` when there are no tokens.
-    requires_known_host: bool,
     /// The timeout for idle connections, or `None` for the default.
     idle_timeout: Option<Duration>,
     rate_limiter: RateLimiter,
@@ -97,14 +95,7 @@ impl Gate {
         gate
     }
 
-    /// Restricts all requests to `known_hosts` when there are no tokens. This protects a loopback
-    /// listener from DNS rebinding.
-    pub(crate) fn require_known_hosts(self, known_hosts: KnownHosts) -> Self {
-        Self { known_hosts, requires_known_host: true, ..self }
-    }
-
-    /// Sets the host names under which this member's own web page may send writes when there are no
-    /// tokens.
+    /// Sets the host names that requests must use when there are no tokens, against DNS rebinding.
     pub(crate) fn with_known_hosts(self, known_hosts: KnownHosts) -> Self {
         Self { known_hosts, ..self }
     }
@@ -281,10 +272,7 @@ impl Gate {
         if tokens.is_empty() && self.guarded == Guarded::No {
             self.known_hosts.check_origin(headers)?;
 
-            // `requires_known_host` is set on a loopback listener.
-            if self.requires_known_host
-                && let Source::Client { host } = source
-            {
+            if let Source::Client { host } = source {
                 self.known_hosts.check_host(request.uri(), host)?;
             }
         }
@@ -306,8 +294,8 @@ impl Problem {
             Denied::Revoked => "the token is revoked",
         };
         let hint = "send `Authorization: Bearer TOKEN` (on the command line: --token-file); \
-                    `holm token new` generates a token and the entry for [[tokens]] in the \
-                    member's configuration";
+                    `holm init` writes a token to admin.token, and `holm token new` generates \
+                    another, with its entry for [[tokens]] in the member's configuration";
         Self::new(StatusCode::UNAUTHORIZED, "unauthorized", detail, hint)
     }
 

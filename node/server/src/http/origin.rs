@@ -1,7 +1,7 @@
 //! The checks of the `Host` and `Origin` headers.
 //!
-//! The `Host` check is a defence against DNS rebinding. A member on loopback without tokens trusts
-//! all local users, but not the websites that they open. If a site's domain resolves to this
+//! The `Host` check is a defence against DNS rebinding. A member with `auth = "off"` trusts all
+//! users who reach it, but not the websites that they open. If a site's domain resolves to this
 //! machine, the browser treats requests to the member as same-origin, and sends reads without an
 //! `Origin` header. Those requests still carry the site's domain in `Host`, so [`KnownHosts`]
 //! accepts only known host names.
@@ -176,7 +176,7 @@ impl Problem {
         let hint = format!(
             "use localhost or an IP address; or, if that is your proxy, add its URL to the \
              member's configuration, as in http_origins = [\"https://{host}\"]; or configure \
-             [[tokens]], or set auth = \"off\""
+             [[tokens]]"
         );
         Self::forbidden(detail, hint)
     }

@@ -36,7 +36,10 @@ pub(super) fn load_directory(directory: &Path) -> TestCluster {
     let mut cluster = TestCluster::new(members, "");
     unpack(directory, cluster.directory());
     cluster.prelude = "export HOLM_SEGMENT_BYTES=8388608 HOLM_SNAPSHOT_ENTRIES=100".into();
-    cluster.ids().for_each(|id| cluster.set(id, "http", cluster.endpoint(id).to_string()));
+    for id in cluster.ids() {
+        cluster.set(id, "http", cluster.endpoint(id).to_string());
+        cluster.configure_open(id, &cluster.config(id));
+    }
     cluster
 }
 

@@ -93,7 +93,7 @@ fn sighup_reloads_certificates_not_mode() {
     assert_trusts(FOREIGN, CLIENT);
     assert_contains(&member.log(1), "clients.pem is invalid");
 
-    member.configure(1, &member.config(1).replace("tls_client_ca", "#"));
+    member.configure_open(1, &member.config(1).replace("tls_client_ca", "#"));
     member.reload(1, NOT_RELOADED);
     assert_contains(&member.log(1), "requires a restart; restart the member");
     assert_trusts(FOREIGN, CLIENT);

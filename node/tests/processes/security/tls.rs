@@ -204,7 +204,9 @@ fn init_tls_serves_and_renews_certificates() {
     run("init --tls --dir w --site a=north --site b=[fd00::2] --witness cloud");
     let read = |name| fs::read_to_string(root.path().join("w").join(name));
     assert_contains(&read("client/env.sh").unwrap(), "'https://north:7680,https://[fd00::2]:7680'");
-    assert!(read("node3/tls.key").is_err() && !read("node3/holm.toml").unwrap().contains("admin"));
+    assert!(read("node3/tls.key").is_err() && read("node1/admin.token").is_err());
+    assert_ne!(read("node3/admin.token").unwrap(), read("client/admin.token").unwrap());
+    assert_eq!(read("node3/holm.toml").unwrap().matches("hash =").count(), 1);
 }
 
 #[test]

@@ -18,10 +18,14 @@ use std::process::Command;
 /// The commands that have no `--timeout`.
 const OFFLINE_COMMANDS: [&str; 9] =
     ["install", "init", "inspect", "keygen", "mark-new", "recover", "restore", "serve", "token"];
+/// The setting of a member for which its test configures no authentication.
+const AUTH_OFF: &str = "auth = 'off' # until the test adds authentication\n";
 /// The number of lines of each member's log that a failed test prints.
 const LOG_LINES: usize = 25;
 
 /// Member processes in a temporary directory. Member 1 has the configuration `node1/holm.toml`.
+///
+/// The members, and those that commands create, need no token until the test gives them one.
 pub(crate) struct TestCluster {
     cluster: Cluster,
     /// The binary of the members and commands that start from now on.
@@ -53,7 +57,8 @@ impl TestCluster {
         admit();
 
         // The smallest segments are the fastest to allocate.
-        let settings = format!("segment_bytes = 8388608\n{settings}");
+        let settings =
+            without_contradiction(&format!("{AUTH_OFF}segment_bytes = 8388608\n{settings}"));
         let plan = Plan { topology, listens: [].into(), settings };
         let cluster = Cluster::create(PROGRAM.as_ref(), plan).unwrap();
         Self { cluster, program: PROGRAM.into(), prelude: String::new() }
@@ -149,7 +154,12 @@ impl TestCluster {
     }
 
     pub(crate) fn configure(&self, id: u64, text: &str) {
-        fs::write(self.path(&format!("node{id}/holm.toml")), text).unwrap();
+        fs::write(self.path(&format!("node{id}/holm.toml")), without_contradiction(text)).unwrap();
+    }
+
+    /// Replaces a member's configuration with `text`, and adds `auth = "off"` if it needs that.
+    pub(crate) fn configure_open(&self, id: u64, text: &str) {
+        self.configure(id, &format!("{AUTH_OFF}{text}"));
     }
 
     /// Adds or replaces a top-level key in a member's configuration file.
@@ -169,6 +179,8 @@ impl TestCluster {
     pub(crate) fn holm(&self, id: u64, line: &str) -> Command {
         let mut holm = command(&self.program, line);
         holm.current_dir(self.directory()).env("HOLM_ENDPOINT", self.endpoint(id).to_string());
+        holm.env("HOLM_AUTH", "off");
+
         let is_offline = OFFLINE_COMMANDS.iter().any(|name| line.starts_with(name));
         if !is_offline && !line.contains("--timeout") {
             holm.arg(format!("--timeout={WAIT_TIMEOUT:?}"));
@@ -301,6 +313,14 @@ impl Drop for TestCluster {
             tail.for_each(|line| println!("member {id}: {line}"));
         }
     }
+}
+
+/// Removes the default of the tests from a configuration that decides on authentication itself.
+fn without_contradiction(config: &str) -> String {
+    let own_settings = config.replace(AUTH_OFF, "");
+    let keys = ["[[tokens]]", "tls_client_ca", "auth ="];
+    let decides = own_settings.lines().any(|line| keys.iter().any(|key| line.starts_with(key)));
+    if decides { own_settings } else { config.into() }
 }
 
 /// Builds a request without a body from a line such as `GET /v1/status`.

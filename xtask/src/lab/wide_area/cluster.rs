@@ -180,6 +180,7 @@ impl<'a> Cluster<'a> {
 
         let member = self.testbed.member(id);
         let mut command = self.members.command(id, &["join"]);
+        command.env("HOLM_AUTH", "off");
         command.args(["--ticket", invitation["ticket"].as_str().unwrap_or_default()]);
         command.args(["--member", &self.testbed.address(inviter).to_string()]);
         command.args(["--island", &member.island]).arg("--dir").arg(self.members.directory(id));
@@ -314,11 +315,13 @@ impl<'a> Cluster<'a> {
         command
     }
 
-    /// Lets the member serve HTTP to the other namespaces of the lab without tokens.
+    /// Lets the member serve HTTP to the other namespaces of the lab without tokens. A release
+    /// that is measured for comparison ignores `HOLM_AUTH`.
     fn disable_authentication(&self, id: u64) -> Result<(), String> {
         let file = self.members.directory(id).join("holm.toml");
+        let setting = "auth = \"off\"\n";
         std::fs::read_to_string(&file)
-            .and_then(|text| std::fs::write(&file, format!("auth = \"off\"\n{text}")))
+            .and_then(|text| std::fs::write(&file, text.replace(setting, "") + setting))
             .map_err(|error| format!("{}: {error}", file.display()))
     }
 }

@@ -4,6 +4,7 @@ use super::ServeArgs;
 use crate::commands::Failure;
 use holm_runtime::cluster::topology::{Topology, with_port};
 use holm_runtime::config::setup::{HTTP_PORT, Setup, create_private_directory, is_loopback};
+use holm_server::client::environment::DEFAULT_ENDPOINT;
 use holm_server::file::Overrides;
 use holm_server::log::Log;
 use std::fs::{self, File, Metadata};
@@ -34,6 +35,9 @@ pub(super) fn prepare_cluster(
         (temporary.directory.path().to_owned(), Some(temporary))
     };
 
+    // The member has no authentication, so only a checked flag may change its address.
+    overrides.http.get_or_insert_with(|| DEFAULT_ENDPOINT.into());
+
     let directory = parent.join(CLUSTER_DIRECTORY);
     let member_id = 1;
     let config = Setup::config_path(&directory, member_id);
@@ -41,7 +45,7 @@ pub(super) fn prepare_cluster(
         // A site without addresses has a single member.
         let setup = Setup::generate("dev", Topology::from_sites(&[("here", &[])]));
         create_private_directory(&parent)
-            .and_then(|()| setup.create(&directory))
+            .and_then(|()| setup.create(&directory, |_| Ok(())))
             .map_err(failure)?;
     }
 

@@ -80,9 +80,8 @@ impl JoinOptions {
         Self { listen: Some(listen.into()), ..self }
     }
 
-    /// Sets the address of the member's HTTP API, with the default port 7680. If the cluster has
-    /// authentication, a host name that resolves to 127.0.1.1 stands for all interfaces. Default: a
-    /// port on loopback.
+    /// Sets the address of the member's HTTP API, with the default port 7680. A host name that
+    /// resolves to 127.0.1.1 stands for all interfaces. Default: a port on loopback.
     pub fn with_http(self, address: impl Into<String>) -> Self {
         Self { http: Some(address.into()), ..self }
     }
@@ -152,6 +151,9 @@ impl<S: StateMachine> NodeBuilder<S> {
     /// and a `holm.toml` with the cluster's access rules. The cluster's secret comes from the file
     /// `secrets` in `directory`, or from [`JoinOptions::with_secret_file`]. For insecure links, use
     /// [`join_as`](super::join_as).
+    ///
+    /// A witness, and a member that gets neither tokens nor client CAs from the cluster, requires a
+    /// token of its own, which the call writes to the file `admin.token`.
     ///
     /// Once the member has joined, the call takes only the network and the disk from `options`, and
     /// acts as [`from_dir`](Self::from_dir), so every start can run the same code. After a crash, a
@@ -225,20 +227,18 @@ async fn create_member(
             .unwrap_or_else(|| setup::default_http_address(&config.topology, &requested)),
     };
 
-    // Without the cluster's tokens, this member's administrative API would admit every client. The
-    // witness serves no data, and is not trusted with them.
-    let mut access = AccessSettings::default();
+    // The witness serves no data, and is not trusted with the cluster's tokens.
+    let mut rules = None;
     if !config.is_witness() {
-        let rules = fetch_rules(&mut config, &env, ticket, &options.members, &deadline).await?;
-        access = AccessSettings::create(rules, directory, &addresses.http)?;
+        rules = fetch_rules(&mut config, &env, ticket, &options.members, &deadline).await?;
     }
+    let access = AccessSettings::create(rules, directory, &addresses.http, None)?;
     for warning in &access.warnings {
         tracing::warn!(node = ticket.node, "{warning}");
     }
 
     // A member recognizes only its advertised name as this machine's when it starts.
-    if access.has_authentication
-        && !listen::is_own_name(&addresses.http, options.address.as_deref())
+    if !listen::is_own_name(&addresses.http, options.address.as_deref())
         && let Ok(http) = listen::widen_debian_name(&addresses.http).await
     {
         addresses.http = http;

@@ -39,7 +39,7 @@ fn find_open_members(open: &Summaries<'_>, secured: &Summaries<'_>) -> Option<Pr
         format!("clients of {open} can read and change all data without authentication"),
         format!(
             "copy [[tokens]] and any tls_client_ca from the configuration of member {example}, \
-             and restart {open}"
+             remove auth = \"off\", and restart {open}"
         ),
     ))
 }

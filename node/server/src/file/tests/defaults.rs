@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 const REQUIRED: &str = "cluster = \"a\"\nnode = 1\nstorage = \"memory\"\ninsecure = true\n\
-    http = \"127.0.0.1\"\nmembers = [{ id = 1, island = \"here\" }]\n\
+    http = \"127.0.0.1\"\nauth = \"off\"\nmembers = [{ id = 1, island = \"here\" }]\n\
     islands = [{ name = \"here\" }]\n";
 
 /// Returns the debug output of a configuration that has the required settings plus `line`.

@@ -15,7 +15,7 @@ data_dir = "data"
 listen = "127.0.0.1"
 http = "127.0.0.1"
 insecure = true
-
+auth = "off"
 [[islands]]
 name = "north"
 
@@ -80,6 +80,17 @@ fn check(cases: impl IntoIterator<Item = (String, &'static str)>) {
     for (text, expected) in cases {
         let message = load_error(&text);
         assert!(message.starts_with(expected), "told: {message}\nexpected: {expected}");
+    }
+}
+
+#[test]
+fn member_without_tokens_is_refused_on_every_address() {
+    for http in ["127.0.0.1", "localhost", "[::1]", "*", "north"] {
+        let text =
+            with("auth = \"off\"", "").replace("http = \"127.0.0.1\"", &format!("http = '{http}'"));
+        let message = load_error(&text);
+        assert!(message.starts_with("node1.toml: auth: there is no token"), "{message}");
+        assert!(message.contains("holm token new") && message.contains("auth = \"off\""));
     }
 }
 

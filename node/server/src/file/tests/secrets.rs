@@ -32,8 +32,8 @@ impl Fixture {
         let key = key.map_or_else(String::new, |key| format!("key = \"{key}\"\n"));
         let text = format!(
             "cluster = \"harbour\"\nnode = 1\nstorage = \"memory\"\nlisten = \"127.0.0.1\"\n\
-             http = \"127.0.0.1\"\n{security}\n[[islands]]\nname = \"north\"\n[[members]]\n\
-             id = 1\nisland = \"north\"\naddress = \"127.0.0.1\"\n{key}"
+             http = \"127.0.0.1\"\nauth = \"off\"\n{security}\n[[islands]]\nname = \"north\"\n\
+             [[members]]\nid = 1\nisland = \"north\"\naddress = \"127.0.0.1\"\n{key}"
         );
         fs::write(dir.path().join("holm.toml"), text).expect("written");
         let own = format!("# member 1\n\n{}  # its own\n", *pair(1).private().reveal());

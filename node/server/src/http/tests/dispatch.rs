@@ -130,10 +130,9 @@ async fn routed_requests_use_slow_runtime() {
     }
 }
 
-/// Returns the API of a member configured as for a loopback listener.
+/// Returns the API of a member that has no configured host names.
 async fn loopback_api(tokens: Tokens) -> Dispatcher {
-    let gate = Gate::new(tokens, Guarded::No, Limits::default())
-        .require_known_hosts(KnownHosts::default());
+    let gate = Gate::new(tokens, Guarded::No, Limits::default());
     Dispatcher::new(Arc::new(gate), open().await)
 }
 
@@ -182,20 +181,18 @@ async fn only_same_origin_page_may_write() {
         send_request(&router, request).await.status
     };
     let names = || KnownHosts { configured: vec!["north.example".into()], ..Default::default() };
-    for configure in [Gate::with_known_hosts, Gate::require_known_hosts] {
-        for (host, origin, expected) in [
-            ("localhost:7680", "http://localhost:7680", 200),
-            ("10.0.0.5:7680", "https://10.0.0.5:7680", 200),
-            ("north.example", "http://north.example", 200),
-            ("localhost:7680", "http://localhost:8000", 403),
-            ("localhost:7680", "null", 403),
-            ("localhost:7680", "http://evil.example", 403),
-            // DNS rebinding: the attacker's domain resolves to this member.
-            ("evil.example:7680", "http://evil.example:7680", 403),
-        ] {
-            let gate = configure(Gate::default(), names());
-            assert_eq!(add(gate, host, origin).await, expected, "{host} {origin}");
-        }
+    for (host, origin, expected) in [
+        ("localhost:7680", "http://localhost:7680", 200),
+        ("10.0.0.5:7680", "https://10.0.0.5:7680", 200),
+        ("north.example", "http://north.example", 200),
+        ("localhost:7680", "http://localhost:8000", 403),
+        ("localhost:7680", "null", 403),
+        ("localhost:7680", "http://evil.example", 403),
+        // DNS rebinding: the attacker's domain resolves to this member.
+        ("evil.example:7680", "http://evil.example:7680", 403),
+    ] {
+        let gate = Gate::default().with_known_hosts(names());
+        assert_eq!(add(gate, host, origin).await, expected, "{host} {origin}");
     }
 }
 

@@ -13,7 +13,7 @@ export function logIn() {
   const interrupted = currentDialog();
   const reason = storedToken()
     ? "This member no longer accepts your token."
-    : "This member requires an access token.";
+    : "This member requires an access token. A new cluster has one in the file admin.token.";
   forgetToken();
 
   const field = element("input", { type: "password", id: "token", autocomplete: "off" });
