@@ -228,6 +228,10 @@ holm_raft_core::mutations! {
     RetiringKeyNeedsNoReseal,
     /// Snapshots omit revocations, so a revocation epoch can decrease.
     SnapshotWithoutRevocations,
+    /// No access token counts as revoked.
+    RevokedTokenAccepted,
+    /// A command takes effect although its proposer had missed the revocation of an access token.
+    MissedRevocationIgnored,
     /// A session key that was replaced counts as unknown when it is revoked.
     RetiringKeyNotRevocable,
     /// The revocation of a session key revokes its successor instead.

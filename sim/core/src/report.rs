@@ -328,6 +328,7 @@ const NODE_EVENTS: &[&str] = &[
     "idle periods without a fault",
     "isolations with timely warnings",
     "light loads without a fault",
+    "access tokens revoked",
     "answers in a claim's name",
     "backups taken",
     "batches",

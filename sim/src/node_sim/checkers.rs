@@ -15,6 +15,7 @@ pub(crate) mod protocol;
 pub(crate) mod reachability;
 pub(crate) mod relay_sessions;
 pub(crate) mod restarts;
+pub(crate) mod revocations;
 pub(crate) mod split_alarm;
 pub(crate) mod system_model;
 pub(crate) mod witness;

@@ -1,6 +1,7 @@
 //! The clients and their workloads, each of which checks its own responses. This module dispatches
 //! requests to the workloads, and runs their final checks.
 
+mod access_tokens;
 pub(crate) mod backups;
 mod batches;
 pub(crate) mod claims;
@@ -104,7 +105,10 @@ impl NodeClient {
             CallKind::ChangeSecrets => self.change_secrets(call).await,
             CallKind::ShutDown => self.shut_down(call).await,
             CallKind::Withdraw => self.withdraw(number, call).await,
-            CallKind::RevokeKey => self.revoke_key(call).await,
+            CallKind::RevokeKey if is_exact() => self.revoke_key(call).await,
+            CallKind::RevokeKey => {
+                tokio::join!(self.revoke_key(call), self.revoke_access_token(number, call));
+            }
             _ => self.use_store(number, call).await,
         }
     }

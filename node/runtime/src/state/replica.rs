@@ -205,9 +205,8 @@ impl<S: StateMachine> Replica<S> {
         now: LogTime,
         observe: impl FnMut(&mut Self, &[u8], &S::Reply),
     ) -> Result<ProposalResult<S::Reply>, ReplicaError> {
-        // The proposer may have accepted a token that is revoked by now. It checks again, and
-        // retries.
-        if envelope.revocations < self.system.revoked_token_count() {
+        // The proposer checks its client's token again, and retries.
+        if self.has_missed_revocation(envelope) {
             return Ok(Err(RequestError::Refused));
         }
 
@@ -509,6 +508,12 @@ impl<S: StateMachine> Replica<S> {
         if let Some(event) = event.filter(|_| !self.system.may_have_applied(index)) {
             tracing::info!("{event}");
         }
+    }
+
+    /// Returns whether a command's proposer may have accepted an access token that is revoked.
+    fn has_missed_revocation(&self, envelope: &Envelope) -> bool {
+        bug!(MissedRevocationIgnored => return false);
+        envelope.revocations < self.system.revoked_token_count()
     }
 
     fn is_fence_valid(&self, fence: &Fence, now: LogTime) -> bool {

@@ -6,7 +6,7 @@
 //! - No member receives or applies an entry or a snapshot of a state version that its build lacks,
 //!   unless it has returned with an older build while that version was being raised.
 
-use super::confirmations;
+use super::{confirmations, revocations};
 use crate::common::excuse::Excuse;
 use crate::node_sim::context::builds::{self, Release};
 use crate::node_sim::context::conditions::is_witness;
@@ -81,6 +81,10 @@ pub(crate) fn observe(probe: Probe<'_>) {
 }
 
 fn check_committed(member: u64, entry: &Entry) {
+    if revocations::is_refused(entry) {
+        return;
+    }
+
     let needed = needed_by_entry(entry);
     let index = entry.id.index;
     check_data(member, member, needed, format_args!("applies entry {index}"));
@@ -140,7 +144,8 @@ pub(super) fn needed_by_entry(entry: &Entry) -> u32 {
     const RAISE_VERSION: u8 = 5;
     const SET_INITIAL_VERSION: u8 = 7;
 
-    match open_envelope(&entry.data).filter(|_| entry.kind == EntryKind::Command) {
+    let (_, envelope) = revocations::split_envelope(&entry.data);
+    match open_envelope(&envelope).filter(|_| entry.kind == EntryKind::Command) {
         Some((SYSTEM, &[_, RAISE_VERSION | SET_INITIAL_VERSION, version])) => version.into(),
         _ => 0,
     }

@@ -1,7 +1,7 @@
 //! [`SystemModel`], a reference model of claims, tickets and configurations. It decodes the
 //! committed entries, and shares no code with the system state.
 
-use super::log_time;
+use super::{log_time, revocations};
 use crate::node_sim::context::RunState;
 use crate::node_sim::context::conditions::is_witness;
 use crate::node_sim::context::findings::{Findings, ensure};
@@ -98,7 +98,13 @@ pub(crate) fn record_committed(member: u64, entry: &Entry) {
     }
 
     log_time::record_committed(entry);
-    SystemModel::with(|model| match (entry.kind, entry.data.split_at_checked(HEADER_BYTES)) {
+    revocations::record_committed(entry);
+    if revocations::is_refused(entry) {
+        return;
+    }
+
+    let (_, envelope) = revocations::split_envelope(&entry.data);
+    SystemModel::with(|model| match (entry.kind, envelope.split_at_checked(HEADER_BYTES)) {
         (
             EntryKind::Command,
             Some(([ENVELOPE_V2, SYSTEM, IDEMPOTENT, .., COMMAND_V1], command)),

@@ -9,6 +9,7 @@
 //! retries. The list never shrinks, so its length identifies its content.
 
 use crate::config::token::TokenHash;
+use holm_raft_core::bug;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 
@@ -40,6 +41,7 @@ impl RevokedTokens {
     }
 
     pub(super) fn contains(&self, token: &TokenHash) -> bool {
+        bug!(RevokedTokenAccepted => return false);
         self.0.contains(token)
     }
 
