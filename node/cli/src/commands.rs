@@ -344,7 +344,7 @@ enum Command {
         #[command(flatten)]
         client_args: ClientArgs,
     },
-    /// Create access tokens for the HTTP API
+    /// Create and revoke access tokens for the HTTP API
     Token {
         #[command(subcommand)]
         action: token::TokenAction,

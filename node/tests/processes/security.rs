@@ -12,6 +12,7 @@ mod restricted;
 pub(crate) mod tls;
 
 use crate::support::{RUNTIME, Run, TestCluster, WAIT_TIMEOUT};
+use holm::config::Start;
 use holm::server::access::Token;
 use holm::server::client::{Access, Client, ClientRequest};
 use member::Member;
@@ -55,6 +56,31 @@ fn token_grants_only_its_role() {
     assert_eq!(status, 403);
     assert!(body.contains("the token's role is read, but this request requires write"), "{body}");
     assert_eq!(member.send_as(reader, &read()).1, "{\"value\":1}\n", "nothing was changed");
+}
+
+#[test]
+fn revoked_token_stays_refused_after_restart() {
+    const NAME: &str = "../a%2F?#`b";
+    let [admin, leaked] = [new_token(), new_token()];
+    let settings = entry("admin", "admin", &admin) + &entry(NAME, "write", &leaked);
+    let mut cluster = TestCluster::new(1, &settings);
+    cluster.launch_all(Start::Bootstrap);
+    let run_as = |cluster: &TestCluster, token: &Token, line: &str| {
+        let mut command = cluster.holm(1, line);
+        command.env("HOLM_TOKEN", token.reveal());
+        command
+    };
+
+    run_as(&cluster, &admin, "token revoke admin").fails(1, "may be the last admin token");
+    run_as(&cluster, &admin, "token revoke bob").fails(1, "no member lists a token named `bob`");
+    let output = run_as(&cluster, &admin, &format!("token revoke {NAME}")).ok_without_warning();
+    assert_eq!(output, format!("{} is revoked on all members\n", leaked.hash()));
+
+    cluster.kill(1);
+    assert!(cluster.holm(1, "inspect log node1/data").ok().contains("revoke_tokens"));
+    cluster.restart(1);
+    run_as(&cluster, &leaked, "kv list").fails(1, "the token is revoked");
+    run_as(&cluster, &admin, "counter add n").ok();
 }
 
 #[test]
