@@ -365,6 +365,7 @@ impl Driver {
                 self.machine.applier.on_committed(*range.end());
                 self.apply_committed()?;
             }
+            self.machine.confirmations.on_reads(&self.cx, &output.reads);
             self.requests.deliver(&self.cx, &self.machine.applier, &mut output);
 
             self.log.writer.start_sync(&self.cx, self.machine.applier.committed());

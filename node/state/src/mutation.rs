@@ -592,6 +592,18 @@ holm_raft_core::mutations! {
     CommitHintNotSynced,
     /// A restarted member ignores the revocations beyond its commit hint.
     UnconfirmedRevocationIgnored,
+    /// A member without contact opens all sessions until they expire.
+    CutOffMemberOpensAllSessions,
+    /// A member that restarts without contact opens all sessions.
+    RestartEndsIsolation,
+    /// A session that a member refreshes early in an isolation counts as a login there.
+    RefreshedSessionOutlastsIsolation,
+    /// A member whose wall clock is evidently wrong assumes that it was off for no time.
+    WrongClockTrusted,
+    /// A member does not count the time for which it was switched off.
+    TimeWithoutPowerIgnored,
+    /// A ticket does not age during an outage.
+    TicketOutlastsOutage,
     /// The diagnosis advises to replace a member that is admitted, and is still catching up.
     AdmittedMemberCalledLost,
     /// The diagnosis advises to wait for a member that has lost its disk.

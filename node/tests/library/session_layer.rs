@@ -1,5 +1,5 @@
 //! Tests of the session layer's response headers: after a revocation during a request, with a
-//! retiring key, and for cacheable responses.
+//! retiring key, on a member that is cut off, and for cacheable responses.
 
 use axum::Router;
 use axum::body::Body;
@@ -10,7 +10,9 @@ use axum::routing::get;
 use holm::Node;
 use holm::session::{Opener, Session, SessionLayer, SessionOptions};
 use holm::store::Store;
-use holm_runtime::testing::Cluster;
+use holm_runtime::testing::{Cluster, wait_until};
+use std::sync::Arc;
+use std::time::Duration;
 use tower::ServiceExt;
 
 type NodeState = State<Node<Store>>;
@@ -22,7 +24,10 @@ struct App {
 }
 
 async fn open() -> App {
-    let node = Cluster::<Store>::new(1).encrypted().open(1).await;
+    serve(Cluster::<Store>::new(1).encrypted().open(1).await).await
+}
+
+async fn serve(node: Node<Store>) -> App {
     let sessions = node.sessions(SessionOptions::new("app")).await.unwrap();
     let opener = sessions.opener();
     let login = async |session: Session<u32>| session.set_for(b"ada", 1).unwrap();
@@ -127,4 +132,32 @@ async fn foreign_cookie_does_not_hide_the_session() {
     // Only a session that was opened passes its subject on.
     app.node.revoke_sessions(b"ada").await.unwrap();
     assert_eq!(app.state(&changed).await, None);
+}
+
+#[tokio::test(start_paused = true)]
+async fn cut_off_member_keeps_the_cookie_until_a_login() {
+    let cluster = Cluster::<Store>::new(3).encrypted().started().await;
+    let mut app = serve(cluster[1].clone()).await;
+    let cookie = app.cookie("/login", "").await.unwrap();
+    cluster.isolate(1);
+
+    // A request that outlasts the limit must not turn its session into a login.
+    let clock = Arc::clone(cluster.clock(1));
+    let slow_change = move |session: Session<u32>| async move {
+        clock.advance(Duration::from_mins(6));
+        session.set(2).unwrap();
+    };
+    let sessions = app.node.sessions(SessionOptions::new("app")).await.unwrap();
+    let slow = get(slow_change).layer(SessionLayer::<_, u32>::new(sessions));
+    app.router = app.router.route("/slow-change", slow);
+    assert_eq!(app.cookie("/slow-change", &cookie).await, None);
+
+    assert_eq!(app.state(&cookie).await, None);
+    assert_eq!(app.cookie("/change", &cookie).await, None);
+    let login = app.cookie("/login", &cookie).await.unwrap();
+    let changed = app.cookie("/change", &login).await.unwrap();
+    assert_eq!(app.state(&changed).await, Some(2));
+
+    cluster.heal();
+    wait_until(async || app.state(&cookie).await == Some(1)).await;
 }

@@ -41,10 +41,11 @@ pub trait Clock: Send + Sync {
     /// Returns the monotonic time in milliseconds.
     fn now(&self) -> u64;
 
-    /// Returns the wall-clock time since the Unix epoch, by default from the system clock. Only a
-    /// restore from a backup and a disaster recovery read this time. They derive the next log index
-    /// from it, so that new revisions and fencing tokens exceed those that were issued in the lost
-    /// part of the log.
+    /// Returns the wall-clock time since the Unix epoch, by default from the system clock.
+    ///
+    /// A member measures with it how long it was switched off, so that sessions and tickets age
+    /// meanwhile. A restore and a disaster recovery derive the next log index from it, so that new
+    /// revisions and fencing tokens exceed those that were issued in the lost part of the log.
     fn wall_time(&self) -> Duration {
         SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default()
     }

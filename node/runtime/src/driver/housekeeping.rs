@@ -186,6 +186,7 @@ impl Driver {
         if self.startup.lifecycle.handles(InputKind::QuorumRequest) {
             let applied = self.machine.applier.applied();
             self.machine.clock_entries.propose_if_due(&mut self.cx, &self.log.writer, applied, now);
+            self.machine.confirmations.advance(&mut self.cx, applied);
         }
 
         // Handshakes reveal other clusters with this name and secret.

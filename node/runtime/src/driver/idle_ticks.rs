@@ -109,7 +109,8 @@ impl Driver {
         let clock_entry = self.machine.clock_entries.time_until_due(&self.cx);
         let hint_sync =
             self.log.writer.time_until_hint_sync(&self.cx, self.machine.applier.committed());
-        for delay in [clock_entry, hint_sync].into_iter().flatten() {
+        let confirmation = self.machine.confirmations.time_until_due(&self.cx);
+        for delay in [clock_entry, hint_sync, confirmation].into_iter().flatten() {
             end = end.min(deadline_after(delay));
         }
         Some(Pause { activity, end })
@@ -121,6 +122,7 @@ impl Driver {
             || self.requests.has_reads()
             || self.cx.problem.is_some()
             || self.cx.is_stopping()
+            || self.machine.confirmations.is_answered()
             || self.cx.system.has_unsaved_expiry()
     }
 

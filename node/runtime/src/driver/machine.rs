@@ -2,6 +2,7 @@
 
 pub(crate) mod applier_handle;
 pub(crate) mod clock_entries;
+mod confirmations;
 mod disk_monitor;
 pub(crate) mod export;
 pub(crate) mod identity;
@@ -18,18 +19,21 @@ use crate::driver::context::Context;
 use crate::driver::log::writer::LogWriter;
 use applier_handle::ApplierHandle;
 use clock_entries::ClockEntries;
+use confirmations::Confirmations;
 use disk_monitor::DiskMonitor;
 use holm_wal::Snapshot;
 use identity::IdentityCheck;
 use isolation::IsolationSaver;
 use snapshots::SnapshotManager;
 use state_monitor::StateMonitor;
+use std::sync::atomic::Ordering;
 
 pub(crate) struct Machine {
     pub(crate) applier: ApplierHandle,
     pub(crate) snapshots: SnapshotManager,
     pub(crate) identity: IdentityCheck,
     pub(crate) clock_entries: ClockEntries,
+    pub(crate) confirmations: Confirmations,
     monitor: StateMonitor,
     disk: DiskMonitor,
     pub(crate) isolation: IsolationSaver,
@@ -46,11 +50,14 @@ impl Machine {
         let mut monitor = StateMonitor::default();
         monitor.advance(cx, &applier, None);
         monitor.publish(cx, None);
+
+        publish_whether_only_voter(cx);
         Self {
             applier,
             snapshots,
             identity,
             clock_entries: ClockEntries::default(),
+            confirmations: Confirmations::default(),
             monitor,
             disk: DiskMonitor::new(cx),
             isolation: IsolationSaver::default(),
@@ -62,6 +69,7 @@ impl Machine {
         self.identity.advance(cx, &self.applier)?;
         self.disk.advance(cx, self.snapshots.usual_bytes(), || self.snapshots.needed_files(log))?;
         self.isolation.advance(cx);
+        publish_whether_only_voter(cx);
 
         // The exporter saves copies of the database for other members.
         let exporter = self.snapshots.exporter.as_mut();
@@ -97,4 +105,9 @@ impl Machine {
         self.identity.before_install(&self.applier);
         self.applier.restore(snapshot);
     }
+}
+
+fn publish_whether_only_voter(cx: &Context) {
+    let is_only_voter = cx.raft.configuration().voters().map(|voter| voter.id).eq([cx.me]);
+    cx.system.is_only_voter.store(is_only_voter, Ordering::Relaxed);
 }

@@ -351,11 +351,11 @@ async fn open_replica(
     raft: &Raft,
 ) -> Result<OpenedReplica, OpenError> {
     let previous_run = previous_run::read(storage, raft.status_summary().committed);
-    system.resume(previous_run, files.isolation, files.expired_tokens.clone());
+    let me = storage.wal.identity().member;
+    system.resume(me, previous_run, files.isolation.clone());
 
     let home = storage.home(system.name(), &env.disk);
     let snapshot = storage.snapshot.clone();
-    let me = storage.wal.identity().member;
 
     // The storage records which state machine it belongs to. With an empty log, that record counts
     // only if the member has applied entries before.

@@ -117,10 +117,9 @@ pub enum JoinError {
 holm_state::debug_with_message!(JoinError: Formed, Refused, Unanswered; wrappers: Open, File);
 
 impl<S: StateMachine> Node<S> {
-    /// Issues a one-time ticket that lets one new member join within `ttl` of log time, the
-    /// cluster's clock that advances only while there is a leader. The new member gets the id
-    /// `node`, or the next free id if `node` is `None`. If a member with that id already exists,
-    /// the new member replaces the existing one.
+    /// Issues a one-time ticket that lets one new member join within `ttl`. The new member gets
+    /// the id `node`, or the next free id if `node` is `None`. If a member with that id already
+    /// exists, the new member replaces the existing one.
     ///
     /// The ticket is committed when this method returns. The log contains only a hash of the
     /// ticket. Anyone who has the ticket and the cluster's secret can use the ticket once. Dropping

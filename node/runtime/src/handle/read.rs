@@ -212,10 +212,15 @@ impl Handle {
         read: impl FnOnce(&State, LogPosition) -> R,
     ) -> Result<ReadResult<R>, Error> {
         let options = ReadOptions { consistency, timeout: None };
+        let started_ms = self.clock.now();
+
         // One task applies log entries to both the system state and the application's state. After
         // an empty read of the application's state, the system state therefore has the requested
         // consistency too.
         self.read_barrier(options).await?;
+        if matches!(consistency, Consistency::Linearizable) {
+            self.system.confirm_current(started_ms);
+        }
         if matches!(consistency, Consistency::Linearizable | Consistency::Lease) {
             // From now on, the state is known to be no older than before the last restart.
             self.system.set_caught_up();

@@ -5,8 +5,8 @@ use crate::cluster::error::{Error, Outcome};
 use holm_state::error::ErrorMessage;
 use std::time::Duration;
 
-/// The session token is forged, altered, meant for another purpose, expired or revoked. The error
-/// does not reveal which, so that an attacker learns nothing.
+/// The session token is forged, altered, meant for another purpose, expired or revoked, or the
+/// member is cut off. The error does not reveal which, so that an attacker learns nothing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("the session is not valid; start a new session")]
 pub struct Refused;
@@ -33,7 +33,7 @@ pub enum SealError {
      secrets on this member"
     )]
     NoKey,
-    /// The session was revoked after it was opened.
+    /// The session was revoked after it was opened, or the member is now cut off and can't tell.
     #[error("the session was revoked; start a new session")]
     Revoked,
     /// The session's state could not be encoded.

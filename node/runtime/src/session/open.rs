@@ -3,7 +3,7 @@
 use super::error::Refused;
 use super::key_cache::{KeyUse, Lookup};
 use super::seal::{SessionShared, TokenOrigin};
-use super::token::{SubjectStamp, Token};
+use super::token::{SubjectStamp, Token, TokenMetadata};
 use crate::StateMachine;
 use crate::config::metrics::CredentialKind;
 use crate::driver::DriverRequest;
@@ -17,8 +17,15 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use tokio::sync::oneshot;
 
+/// For this long after its start, a member that is cut off expects to find a leader.
+const FIRST_ELECTION_MS: u64 = 10_000;
+
 /// Decrypts and validates session tokens. Created by [`Sessions::opener`](super::Sessions::opener).
 /// Clones share their state.
+///
+/// A member that has had no contact to a quorum for the
+/// [`isolation_limit`](super::SessionOptions::isolation_limit) is *cut off*. It may have missed a
+/// revocation, so it opens only the tokens that it has issued since, until it has contact again.
 ///
 /// A member's estimate of the log time can go back during a catch-up, after a restart, or at the
 /// end of an outage. A token that the member has refused as expired stays refused nevertheless. The
@@ -87,6 +94,8 @@ enum OpenFailure {
     /// This member cannot validate the token yet, because its state is older than that of the
     /// member that sealed the token, or older than its own state before a restart.
     Behind,
+    /// The token may have been revoked while this member had no contact.
+    CutOff,
     Invalid,
 }
 
@@ -101,16 +110,46 @@ impl<S: StateMachine> Opener<S> {
     /// does not know the token's key, has not applied a revocation that preceded the token, or has
     /// restarted with an unconfirmed revocation of the token in its log. Because of the last case,
     /// a restart cannot make this member accept a token that it has already refused as revoked.
+    /// A member that is cut off catches up too, if it knows a leader or has just started.
     ///
     /// # Errors
     /// [`Refused`] for every kind of failure.
     pub async fn open<T: DeserializeOwned>(&self, token: &str) -> Result<Opened<T>, Refused> {
-        match self.try_open(token) {
-            Ok(opened) => return Ok(opened),
-            Err(OpenFailure::Invalid) => return Err(self.count_refusal()),
-            Err(OpenFailure::Behind) => bug!(UnknownKeyRefused => return Err(self.count_refusal())),
-        }
+        self.open_if_decidable(token).await?.ok_or(Refused)
+    }
 
+    /// Like [`open`](Self::open), but returns `None` if this member needs contact to a quorum to
+    /// decide. Treat the client as not logged in then, but let it keep the token.
+    ///
+    /// # Errors
+    /// [`Refused`] if the token is invalid.
+    pub async fn open_if_decidable<T: DeserializeOwned>(
+        &self,
+        token: &str,
+    ) -> Result<Option<Opened<T>>, Refused> {
+        let may_catch_up = match self.try_open(token) {
+            Ok(opened) => return Ok(Some(opened)),
+            Err(OpenFailure::Invalid) => return Err(self.count_refusal()),
+            Err(OpenFailure::Behind) => {
+                bug!(UnknownKeyRefused => return Err(self.count_refusal()));
+                true
+            }
+            // During a long isolation, each request would otherwise wait for its timeout.
+            Err(OpenFailure::CutOff) => {
+                self.node.handle.has_leader() || self.shared.system.uptime_ms() < FIRST_ELECTION_MS
+            }
+        };
+
+        if !(may_catch_up && self.catch_up().await) {
+            self.count_refusal();
+            return Ok(None);
+        }
+        self.try_open(token).map(Some).map_err(|_| self.count_refusal())
+    }
+
+    /// Waits until this member has applied all entries that were committed before the call. Returns
+    /// whether that has succeeded.
+    async fn catch_up(&self) -> bool {
         // Concurrent callers share a catch-up (a linearizable read), but only one that started
         // after the caller's token arrived is recent enough.
         let started_before_arrival = self.catch_ups.started.load(Ordering::Acquire);
@@ -121,13 +160,7 @@ impl<S: StateMachine> Opener<S> {
             let succeeded = self.node.handle.catch_up().await.is_ok();
             *last = CatchUp { number, succeeded };
         }
-        let succeeded = last.succeeded;
-        drop(last);
-
-        if !succeeded {
-            return Err(self.count_refusal());
-        }
-        self.try_open(token).map_err(|_| self.count_refusal())
+        last.succeeded
     }
 
     /// Opens a token after a linearizable read, so that every session revoked before the call is
@@ -173,8 +206,10 @@ impl<S: StateMachine> Opener<S> {
             // altered token.
             Lookup::Unusable => (Arc::clone(&shared.dummy_key), None),
         };
+        let mark = token.mark(&key);
         let (metadata, state) =
             token.open(&key, context, shared.supported_version).ok_or(OpenFailure::Invalid)?;
+        let metadata = TokenMetadata { mark, ..metadata };
         let mut key_use = key_use.ok_or(OpenFailure::Invalid)?;
 
         if let Some(stamp) = metadata.subject {
@@ -184,8 +219,12 @@ impl<S: StateMachine> Opener<S> {
             self.check_not_revoked(stamp)?;
         }
 
+        if shared.is_suspended(&metadata) {
+            return Err(OpenFailure::CutOff);
+        }
+
         let dated = DatedToken { issued: metadata.issued, expires: metadata.expires(), id };
-        let Some(left_ms) = shared.system.check_expiry(dated) else {
+        let Some(left_ms) = shared.system.check_expiry(dated, shared.now_for(&metadata)) else {
             // The driver saves the refusal, but that of a test cluster may sleep for a minute.
             if shared.system.has_unsaved_expiry() {
                 let wake_up = DriverRequest::RefreshStatus(oneshot::channel().0);

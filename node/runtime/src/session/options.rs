@@ -13,9 +13,15 @@ pub struct SessionOptions {
     /// A label for the use of these sessions. A token is valid only for the purpose that it was
     /// sealed for. Default: `session`.
     pub purpose: String,
-    /// The lifetime of a token, from 1 s to [`grace`](Self::grace). Measured in log time, which
-    /// advances only while the cluster has a leader. Default: 12 hours.
+    /// The lifetime of a token, from 1 s to [`grace`](Self::grace). It includes outages of the
+    /// cluster, which each member measures with its own clocks. Default: 12 hours.
     pub life: Duration,
+    /// How long a member without contact to a quorum still opens all tokens, from 2 minutes to 400
+    /// days. It bounds the time for which such a member accepts a revoked token. Afterwards the
+    /// member is *cut off*: until it has contact again, it opens only the tokens that it has issued
+    /// since. With a limit of [`life`](Self::life) or more, no member is ever cut off. Default: 5
+    /// minutes.
+    pub isolation_limit: Duration,
     /// The interval at which the active key is replaced, from 1 s to 400 days. The cluster uses the
     /// value from the latest call of [`Node::sessions`](crate::Node::sessions). Default: 1 day.
     ///
@@ -32,6 +38,8 @@ pub struct SessionOptions {
 const DAY: Duration = Duration::from_secs(24 * 3600);
 const DURATION_MIN: Duration = Duration::from_secs(1);
 const DURATION_MAX: Duration = Duration::from_secs(400 * 24 * 3600);
+/// A healthy member confirms its contact only once a minute.
+const ISOLATION_LIMIT_MIN: Duration = Duration::from_mins(2);
 const NAME_BYTES_MAX: usize = 64;
 const DOMAIN_BYTES_MAX: usize = 253;
 
@@ -43,6 +51,7 @@ impl SessionOptions {
             name: name.into(),
             purpose: "session".into(),
             life: Duration::from_hours(12),
+            isolation_limit: Duration::from_mins(5),
             rotation: DAY,
             grace: DAY * 7,
             domain: None,
@@ -59,6 +68,12 @@ impl SessionOptions {
     #[must_use]
     pub fn with_life(self, life: Duration) -> Self {
         Self { life, ..self }
+    }
+
+    /// Sets [`isolation_limit`](Self::isolation_limit).
+    #[must_use]
+    pub fn with_isolation_limit(self, isolation_limit: Duration) -> Self {
+        Self { isolation_limit, ..self }
     }
 
     /// Sets [`rotation`](Self::rotation).
@@ -95,18 +110,14 @@ impl SessionOptions {
             }
         }
 
-        for (option, value, max) in [
-            ("the key rotation interval", self.rotation, DURATION_MAX),
-            ("the key grace period", self.grace, DURATION_MAX),
-            ("the session lifetime", self.life, self.grace),
+        for (what, is, least, most) in [
+            ("the key rotation interval", self.rotation, DURATION_MIN, DURATION_MAX),
+            ("the key grace period", self.grace, DURATION_MIN, DURATION_MAX),
+            ("the session lifetime", self.life, DURATION_MIN, self.grace),
+            ("the isolation limit", self.isolation_limit, ISOLATION_LIMIT_MIN, DURATION_MAX),
         ] {
-            if value < DURATION_MIN || value > max {
-                return Err(SessionError::Time {
-                    what: option,
-                    is: value,
-                    least: DURATION_MIN,
-                    most: max,
-                });
+            if is < least || is > most {
+                return Err(SessionError::Time { what, is, least, most });
             }
         }
         Ok(())
@@ -126,7 +137,7 @@ mod tests {
 
     #[test]
     fn invalid_option_is_reported_with_hint() {
-        let cases: [(Invalidate, &str); 5] = [
+        let cases: [(Invalidate, &str); 6] = [
             (
                 |options| options.name = "a b".into(),
                 "\"a b\" is not a valid cookie name; use 1 to 64 letters, digits, hyphens or \
@@ -139,6 +150,10 @@ mod tests {
             (
                 |options| options.life = DAY * 8,
                 "the session lifetime is 691200s; choose 1s to 604800s",
+            ),
+            (
+                |options| options.isolation_limit = Duration::from_secs(119),
+                "the isolation limit is 119s; choose 120s to 34560000s",
             ),
             (
                 |options| options.rotation = Duration::ZERO,

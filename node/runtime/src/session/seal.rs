@@ -7,7 +7,8 @@ use super::open::{Opened, Opener};
 use super::options::SessionOptions;
 use super::setup;
 use super::token;
-use super::token::{Context, MILLIS_PER_SECOND, SubjectStamp, TOKEN_BYTES_MAX, TokenMetadata};
+use super::token::{Context, MILLIS_PER_SECOND, RANDOM_BYTES, TOKEN_BYTES_MAX};
+use super::token::{SubjectStamp, TokenMetadata};
 use crate::StateMachine;
 use crate::cluster::error::Error;
 use crate::config::environment::Entropy;
@@ -15,7 +16,7 @@ use crate::handle::{Deadline, Effect, Handle, Node};
 use crate::state::system;
 use crate::state::system::SharedState;
 use crate::state::system::epochs::{REVOKED_SUBJECTS_MAX, Reply, Subject};
-use crate::state::system::wrapping::{NONCE_BYTES, fill_random};
+use crate::state::system::wrapping::fill_random;
 use holm_raft_core::bug;
 use holm_state::codec::{self, Layout};
 use holm_state::digest;
@@ -123,7 +124,30 @@ impl SessionShared {
             let grace_ms = self.system.with_state(|state, _| state.keys.longest_grace_ms());
             lifetime_s = lifetime_s.min(grace_ms / MILLIS_PER_SECOND);
         }
-        TokenMetadata { issued, lifetime_s: lifetime_s.try_into().unwrap_or(u32::MAX), subject }
+        let lifetime_s = lifetime_s.try_into().unwrap_or(u32::MAX);
+
+        // Until a member is cut off, a new token may continue a session that was revoked elsewhere.
+        // Only later tokens are certain to come from a login.
+        let mut is_login = self.is_cut_off();
+        bug!(RefreshedSessionOutlastsIsolation => is_login = true);
+        let mark = if is_login { self.system.new_cut_off_mark() } else { self.system.new_mark() };
+        TokenMetadata { issued, lifetime_s, subject, mark }
+    }
+
+    /// Whether this member has had no contact for longer than the isolation limit.
+    pub(super) fn is_cut_off(&self) -> bool {
+        let SessionOptions { isolation_limit, life, .. } = self.options;
+        isolation_limit < life && self.system.is_cut_off(isolation_limit)
+    }
+
+    /// Whether this member must refuse a token until it has contact again.
+    pub(super) fn is_suspended(&self, metadata: &TokenMetadata) -> bool {
+        self.is_cut_off() && !self.system.is_from_this_isolation(metadata.mark)
+    }
+
+    /// Returns the log time by which a token expires on this member.
+    pub(super) fn now_for(&self, metadata: &TokenMetadata) -> u64 {
+        self.system.now_for_token(metadata.mark, metadata.issued).0
     }
 
     /// Returns the lifetime of a new token, in seconds.
@@ -133,13 +157,13 @@ impl SessionShared {
 
     /// Returns the remaining lifetime of a token, in seconds.
     pub fn remaining_s(&self, metadata: &TokenMetadata) -> u64 {
-        metadata.expires().saturating_sub(self.system.now().0).div_ceil(MILLIS_PER_SECOND)
+        metadata.expires().saturating_sub(self.now_for(metadata)).div_ceil(MILLIS_PER_SECOND)
     }
 
     /// Returns whether a session token's key, or the sessions of the token's subject (its user),
     /// have been revoked according to this member's applied state. An expired token with a subject
     /// counts as revoked, because the cluster may already have discarded the record of a
-    /// revocation.
+    /// revocation. So does a token that this member refuses because it is cut off.
     pub fn is_revoked(&self, TokenOrigin { key, metadata }: &TokenOrigin) -> bool {
         let now = self.system.now().0;
         let is_subject_revoked = |stamp: SubjectStamp| {
@@ -148,6 +172,7 @@ impl SessionShared {
         };
         metadata.subject.is_some_and(is_subject_revoked)
             || matches!(self.key_cache.find(*key), Lookup::Unusable)
+            || self.is_suspended(metadata)
     }
 }
 
@@ -215,6 +240,12 @@ impl<S: StateMachine> Node<S> {
             refused: AtomicU64::new(0),
             options,
         };
+
+        // A member that has just started is cut off until its first confirmation, which is near if
+        // there is a leader. If it fails, the next call of `open` tries again.
+        if shared.is_cut_off() && self.handle.has_leader() {
+            let _ = self.handle.catch_up().await;
+        }
         Ok(Sessions { node: self.clone(), shared: Arc::new(shared) })
     }
 
@@ -230,6 +261,10 @@ impl<S: StateMachine> Node<S> {
 }
 
 impl Handle {
+    pub(super) fn has_leader(&self) -> bool {
+        self.with_status(|status| status.leader.is_some())
+    }
+
     /// Implements [`Node::revoke_sessions`].
     pub async fn revoke_sessions(&self, subject: &[u8]) -> Result<(), SessionError> {
         let command = system::Command::Revoke(hash_subject(self.system.name(), subject));
@@ -304,7 +339,8 @@ impl Sealer {
     }
 
     /// Seals `state` into a token for `subject`, such as a user id. [`Node::revoke_sessions`]
-    /// revokes all tokens of a subject.
+    /// revokes all tokens of a subject. The token starts a new session, as after a login. To
+    /// continue a session, use [`reseal`](Self::reseal), whose token stays subject to revocations.
     ///
     /// # Errors
     /// As for [`seal`](Self::seal).
@@ -352,8 +388,9 @@ impl Sealer {
         let (number, key) = shared.key_cache.active().ok_or(SealError::NoKey)?;
         let context = shared.context().ok_or(SealError::NoKey)?;
 
-        let mut nonce = [0; NONCE_BYTES];
-        fill_random(&*shared.entropy, &mut nonce);
+        let mut random = [0; RANDOM_BYTES];
+        fill_random(&*shared.entropy, &mut random);
+        let nonce = token::nonce(&key, random, metadata.mark);
 
         // Every member must be able to open the token. It is no part of the state, so its fields
         // need not wait for an upgrade, which a program may never request.

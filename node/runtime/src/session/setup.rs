@@ -33,7 +33,7 @@ pub(super) async fn run(
     }
 
     // A caller may seal a token or rotate the keys next, so wait for what is about to arrive.
-    let has_leader = node.with_status(|status| status.leader.is_some());
+    let has_leader = node.has_leader();
     bug!(SessionSetupNeedsLeader => if !has_leader { return Err(deadline.unavailable()) });
     let ready = node.system.wait_for(|state, _| {
         let (key, stored) = state.keys.active()?;

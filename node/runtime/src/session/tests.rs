@@ -1,7 +1,11 @@
 //! Tests of user sessions that need access to keys and token internals.
 
+mod cut_off;
+mod outages;
+
 use super::key_cache::Lookup;
 use super::*;
+use crate::Clock;
 use crate::cluster::error::Error;
 use crate::handle::read::ReadOptions;
 use crate::handle::{Node, ProposeOptions};
@@ -13,6 +17,40 @@ use std::io::{Read, Write};
 use std::path::Path;
 use std::sync::{Arc, Mutex};
 use std::task::{Context, Waker};
+use std::time::Duration;
+
+const SECOND: Duration = Duration::from_secs(1);
+const MINUTE: Duration = Duration::from_mins(1);
+const HOUR: Duration = Duration::from_hours(1);
+
+async fn start(members: u64) -> Cluster<Store> {
+    Cluster::start_with(members, |config| config.session_secrets = Some(key_ring())).await
+}
+
+async fn sessions(node: &Node<Store>) -> Sessions<Store> {
+    node.sessions(SessionOptions::new("app")).await.unwrap()
+}
+
+fn seal(sessions: &Sessions<Store>, user: &str) -> String {
+    sessions.sealer().seal_for(user.as_bytes(), &()).unwrap()
+}
+
+fn opens(sessions: &Sessions<Store>, token: &str) -> bool {
+    sessions.opener().open_local::<()>(token).is_ok()
+}
+
+/// Kills members, and starts them again with wall clocks that show a later time.
+async fn restart_after<const COUNT: usize>(
+    cluster: &mut Cluster<Store>,
+    ids: [u64; COUNT],
+    duration: Duration,
+) {
+    ids.into_iter().for_each(|id| cluster.kill(id));
+    for id in ids {
+        cluster.clock(id).set_wall_time(cluster.clock(id).wall_time() + duration);
+        cluster.restart(id).await;
+    }
+}
 
 async fn single_member() -> (Node<Store>, Sessions<Store>) {
     let node = Cluster::new(1).encrypted().open(1).await;
@@ -23,7 +61,7 @@ async fn single_member() -> (Node<Store>, Sessions<Store>) {
 #[tokio::test(start_paused = true)]
 async fn timeout_after_committed_rotation_is_unknown() {
     let (node, _sessions) = single_member().await;
-    let node = node.with_request_timeout(std::time::Duration::from_millis(200));
+    let node = node.with_request_timeout(Duration::from_millis(200));
     // The command is committed, but no key with a higher number ever becomes active.
     let error = node.session_keys().rotate_after(u32::MAX).await.unwrap_err();
     assert!(matches!(error, SessionError::Node(Error::Unknown { .. })), "{error}");

@@ -14,6 +14,9 @@
 //! number, as well as the purpose, the cookie's name and the cluster's id, which are not part of
 //! the token. Version 1 was never released and is rejected.
 //!
+//! The last 8 bytes of the nonce are the token's [`Mark`], XORed with a hash of the key and the
+//! other 16 bytes, which are random. To 0.1.6, the whole nonce looks random.
+//!
 //! Version 3 is for a state that has a field with `Since`. Its sealed part begins with the state
 //! version as a varint, because the same bytes may be another state in another version.
 //!
@@ -21,9 +24,11 @@
 //! under one key.
 
 use crate::cluster::id::ClusterId;
+use crate::state::system::local_time::Mark;
 use crate::state::system::wrapping::{NONCE_BYTES, TAG_BYTES};
 use base64ct::{Base64UrlUnpadded, Encoding};
 use holm_state::codec::{self, Layout};
+use holm_state::digest;
 use orion::hazardous::aead::xchacha20poly1305::{Nonce, SecretKey, XChaCha20Poly1305};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -36,6 +41,8 @@ const VERSION_WITH_STATE_VERSION: u8 = 3;
 const KEY_BYTES_MAX: usize = 5;
 /// The maximum size of a token. Browsers reject longer cookies, attributes included.
 pub(crate) const TOKEN_BYTES_MAX: usize = 4096;
+/// The length of the nonce without the mark.
+pub(super) const RANDOM_BYTES: usize = NONCE_BYTES - size_of::<u64>();
 pub(super) const MILLIS_PER_SECOND: u64 = 1_000;
 
 /// The purpose, cookie name and cluster that a token is bound to. A token cannot be opened in any
@@ -71,6 +78,9 @@ pub struct TokenMetadata {
     pub(crate) issued: u64,
     pub(crate) lifetime_s: u32,
     pub subject: Option<SubjectStamp>,
+    /// Travels in the nonce.
+    #[serde(skip)]
+    pub(crate) mark: Mark,
 }
 
 /// The hash of a token's subject (such as a user id), and the subject's revocation epoch when the
@@ -87,6 +97,18 @@ impl TokenMetadata {
     pub(crate) const fn expires(&self) -> u64 {
         self.issued.saturating_add(self.lifetime_s as u64 * MILLIS_PER_SECOND)
     }
+}
+
+/// Returns a nonce that hides `mark` from everyone without the `key`.
+pub(super) fn nonce(key: &SecretKey, random: [u8; RANDOM_BYTES], mark: Mark) -> [u8; NONCE_BYTES] {
+    let hidden_mark = mark.0 ^ mask(key, &random);
+    [&random[..], &hidden_mark.to_le_bytes()].concat().try_into().expect("the parts fill a nonce")
+}
+
+/// Returns the keystream for the mark of the nonce that begins with `random`.
+fn mask(key: &SecretKey, random: &[u8]) -> u64 {
+    let hash = digest::hash_parts(&[b"holm session mark", key.unprotected_as_ref(), random]);
+    u64::from_le_bytes(*hash.first_chunk().expect("32 bytes"))
 }
 
 /// Encrypts `metadata` and `state` into a token with the session key that has this `number`, and
@@ -179,6 +201,13 @@ impl Token {
     pub(crate) fn id(&self) -> u64 {
         let start = self.bytes[self.header_len..].first_chunk().expect("a token has a nonce");
         u64::from_le_bytes(*start)
+    }
+
+    /// Returns the mark, which is authentic if the token [opens](Self::open) with this `key`.
+    pub(super) fn mark(&self, key: &SecretKey) -> Mark {
+        let (random, rest) = self.bytes[self.header_len..].split_at(RANDOM_BYTES);
+        let hidden_mark = u64::from_le_bytes(*rest.first_chunk().expect("a token has a nonce"));
+        Mark(hidden_mark ^ mask(key, random))
     }
 
     /// Decrypts the token. Returns `None` if the token was altered, or sealed with another key or
@@ -298,7 +327,7 @@ mod tests {
     }
 
     const METADATA: TokenMetadata =
-        TokenMetadata { issued: 3_600_000, lifetime_s: 43_200, subject: None };
+        TokenMetadata { issued: 3_600_000, lifetime_s: 43_200, subject: None, mark: Mark(0) };
 
     fn seal_state(state: &Vec<u8>) -> String {
         seal(1, &key(1), &context(), METADATA, state, None, [7; NONCE_BYTES]).unwrap()
@@ -351,10 +380,20 @@ mod tests {
     }
 
     #[test]
+    fn mark_is_hidden_in_the_nonce() {
+        let nonce = nonce(&key(1), [7; RANDOM_BYTES], Mark(5));
+        let text = seal(1, &key(1), &context(), METADATA, &(), None, nonce).unwrap();
+        let token = Token::parse(&text).unwrap();
+        assert_eq!(token.mark(&key(1)), Mark(5));
+        assert_ne!(token.mark(&key(2)), Mark(5));
+    }
+
+    #[test]
     fn token_for_512_bytes_fits_770_characters() {
         let subject = Some(SubjectStamp { subject: [1; 8], epoch: 1_000_000 });
         // Issued after half a year of log time, with a lifetime of one month.
-        let metadata = TokenMetadata { issued: 15_768_000_000, lifetime_s: 2_592_000, subject };
+        let metadata =
+            TokenMetadata { issued: 15_768_000_000, lifetime_s: 2_592_000, subject, ..METADATA };
         let (state, nonce) = (vec![1_u8; 512], [7; NONCE_BYTES]);
         let text = seal(100, &key(1), &context(), metadata, &state, None, nonce).unwrap();
         assert!(text.len() <= 770, "{}", text.len());

@@ -11,6 +11,7 @@ pub(crate) mod claims;
 pub(crate) mod epochs;
 pub(crate) mod expired_tokens;
 pub(crate) mod keys;
+pub(crate) mod local_time;
 pub(crate) mod previous_run;
 pub(crate) mod records;
 pub(crate) mod revoked_tokens;
@@ -18,7 +19,7 @@ mod shared;
 pub(crate) mod tickets;
 pub(crate) mod wrapping;
 
-pub(crate) use shared::{Isolation, LogPosition, SharedState};
+pub(crate) use shared::{IsolationRecord, LogPosition, SharedState};
 
 use crate::config::token::TokenHash;
 use bytes::{BufMut, Bytes, BytesMut};
@@ -199,6 +200,11 @@ impl State {
             self.claims.next_expiry(),
         ];
         due.into_iter().flatten().min()
+    }
+
+    /// Returns whether there may be a session or a ticket. A record counts as a ticket.
+    pub(crate) fn has_credentials(&self) -> bool {
+        self.keys.policy().is_some() || self.tickets.next_expiry().is_some()
     }
 
     /// Returns whether the state needs log time (the clock in log entries) to advance: an item will

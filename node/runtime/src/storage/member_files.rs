@@ -15,8 +15,7 @@ use crate::cluster::capabilities::AgedConfirmation;
 use crate::config::mark::MARK;
 use crate::messages::identity::Identity;
 use crate::messages::origin::{Fingerprint, Origin};
-use crate::state::system::Isolation;
-use crate::state::system::expired_tokens::ExpiredTokens;
+use crate::state::system::IsolationRecord;
 use bytes::Bytes;
 use holm_raft_core::{MemberId, Metadata, NodeId, bug};
 use holm_wal::{Disk, Error};
@@ -25,8 +24,7 @@ use std::io;
 /// The start of the name of a backup that a member saves when it has lost a file.
 pub(crate) const RESCUED_PREFIX: &str = "rescued-";
 const HISTORY: &str = "history";
-/// The body is an [`Isolation`] and the [`ExpiredTokens`] in postcard. 0.1.5 writes and reads only
-/// the former.
+/// The body is an [`IsolationRecord`].
 pub(crate) const ISOLATION: &str = "isolation";
 
 /// The contents of all small files. A corrupt file counts as absent.
@@ -38,8 +36,7 @@ pub(crate) struct MemberFiles {
     pub(crate) endorsements: EndorsementRecord,
     pub(crate) initial_state: Option<InitialState>,
     pub(crate) initial_version: Option<u32>,
-    pub(crate) isolation: Isolation,
-    pub(crate) expired_tokens: ExpiredTokens,
+    pub(crate) isolation: IsolationRecord,
     pub(crate) origin: Option<Origin>,
     pub(crate) staging: Progress,
     pub(crate) promise: PromiseRecord,
@@ -74,9 +71,7 @@ impl MemberFiles {
             Ok(body.unwrap_or_default())
         };
 
-        let body = read(ISOLATION)?;
-        let (isolation, rest) = postcard::take_from_bytes(&body).unwrap_or_default();
-
+        let isolation = IsolationRecord::decode(&read(ISOLATION)?);
         let identity = identity::decode(&read(identity::FILE)?);
         let initial_state = InitialState::decode(&read(initial_state::FILE)?)
             .or_else(|| InitialState::implied_by(identity.as_ref()?));
@@ -89,7 +84,6 @@ impl MemberFiles {
             initial_state,
             initial_version: initial_version::decode(&read(initial_version::FILE)?),
             isolation,
-            expired_tokens: postcard::from_bytes(rest).unwrap_or_default(),
             origin: staged_files::decode_origin(&read(staged_files::ORIGIN)?),
             staging: Progress::find(&names),
             promise: PromiseRecord::new(&names),
@@ -134,7 +128,7 @@ pub(crate) enum Update {
     Capabilities(Vec<AgedConfirmation>),
     Endorsements(EndorsementRecord),
     InitialVersion(u32),
-    Isolation(Isolation, ExpiredTokens),
+    Isolation(Box<IsolationRecord>),
     Alarm(Alarm),
     KnownCluster(Option<NodeId>),
     /// The member knows a cluster, so it must lose the mark of a new one.
@@ -152,7 +146,7 @@ impl Update {
             Self::Capabilities(_) => capabilities::FILE,
             Self::Endorsements(_) => endorsements::FILE_NAME,
             Self::InitialVersion(_) => initial_version::FILE,
-            Self::Isolation(..) => ISOLATION,
+            Self::Isolation(_) => ISOLATION,
             Self::Alarm(alarm) => alarm.file_name(),
             Self::KnownCluster(_) => known_cluster::FILE,
             Self::RemoveMark => MARK,
@@ -168,11 +162,7 @@ impl Update {
             Self::Capabilities(voters) => capabilities::save(disk, me, voters),
             Self::Endorsements(record) => record.save(disk, me),
             Self::InitialVersion(version) => initial_version::save(disk, me, *version),
-            Self::Isolation(isolation, expired_tokens) => {
-                let body = postcard::to_stdvec(&(isolation, expired_tokens));
-                let body = body.expect("numbers are serializable");
-                record_file::save(disk, ISOLATION, me, &body)
-            }
+            Self::Isolation(record) => record_file::save(disk, ISOLATION, me, &record.encode()),
             Self::Alarm(alarm) => alarm.save(disk),
             Self::KnownCluster(Some(caller)) => known_cluster::save(disk, *caller),
             Self::KnownCluster(None) => known_cluster::clear(disk),

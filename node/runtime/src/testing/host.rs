@@ -65,6 +65,7 @@ impl Host {
         let clock = VirtualClock {
             start: TEST_START.with(|start| *start),
             offset_ms: AtomicU64::new(0),
+            wall_time_at_start: Mutex::new(WALL_TIME_AT_START),
             duration_max: TEST_DURATION_MAX,
             activity: None,
         };
@@ -77,6 +78,7 @@ impl Host {
         let clock = VirtualClock {
             start: Instant::now(),
             offset_ms: AtomicU64::new(0),
+            wall_time_at_start: Mutex::new(WALL_TIME_AT_START),
             duration_max: Duration::MAX,
             activity,
         };
@@ -151,6 +153,7 @@ pub(super) fn default_seed() -> u64 {
 pub struct VirtualClock {
     start: Instant,
     offset_ms: AtomicU64,
+    wall_time_at_start: Mutex<Duration>,
     duration_max: Duration,
     activity: Option<Activity>,
 }
@@ -159,6 +162,12 @@ impl VirtualClock {
     /// Advances the monotonic time without firing any timer, as a suspension of the machine does.
     pub fn advance(&self, duration: Duration) {
         self.offset_ms.fetch_add(millis(duration), Ordering::SeqCst);
+    }
+
+    /// Sets the wall clock, which then runs on.
+    pub fn set_wall_time(&self, time: Duration) {
+        let at_start = time.saturating_sub(self.start.elapsed());
+        *self.wall_time_at_start.lock().expect("no holder panics") = at_start;
     }
 }
 
@@ -170,7 +179,7 @@ impl Clock for VirtualClock {
     }
 
     fn wall_time(&self) -> Duration {
-        WALL_TIME_AT_START + self.start.elapsed()
+        *self.wall_time_at_start.lock().expect("no holder panics") + self.start.elapsed()
     }
 
     fn holm_test_activity(&self) -> Option<Activity> {

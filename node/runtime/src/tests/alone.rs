@@ -70,12 +70,13 @@ async fn unconfirmed_revocation_blocks_only_its_subject() {
 #[tokio::test(start_paused = true)]
 async fn tokens_expire_in_isolation_across_restarts() {
     let mut cluster = unstarted().started().await;
+    let options = || SessionOptions::new("app").with_isolation_limit(12 * HOUR);
     let mut tokens = vec![seal(&sessions(&cluster[1]).await, "ada")];
     sleep(2 * SECOND).await;
 
     // A token lasts for 12 hours.
     for expected in [&[true][..], &[false, true], &[false, false, true]] {
-        let alone = sessions(&boot_alone(&mut cluster, 1).await).await;
+        let alone = boot_alone(&mut cluster, 1).await.sessions(options()).await.unwrap();
         cluster.clock(1).advance(7 * HOUR);
         sleep(62 * SECOND).await;
 

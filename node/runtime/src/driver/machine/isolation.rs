@@ -1,5 +1,6 @@
-//! Decides when a member saves the time since its last entry and the session tokens that it has
-//! refused, so that a restart revives none of them. A healthy member saves only after a refusal.
+//! Decides when a member saves the time since its last entry, its local time, and the session
+//! tokens that it has refused, so that a restart revives no credential. A healthy member saves only
+//! at the first credential, after a refusal, and when its wall clock has moved against log time.
 
 use crate::driver::context::Context;
 use crate::storage::member_files::Update;
@@ -25,7 +26,8 @@ impl IsolationSaver {
 
         let saved_at_ms = self.saved_at_ms.unwrap_or(0);
         let age_ms = cx.uptime_ms() - saved_at_ms;
-        let is_time_due = is_alone && age_ms >= saved_at_ms.clamp(INTERVAL_MS_MIN, INTERVAL_MS_MAX);
+        let interval_ms = saved_at_ms.clamp(INTERVAL_MS_MIN, INTERVAL_MS_MAX);
+        let is_time_due = is_alone && age_ms >= interval_ms && cx.system.has_sessions();
         let may_save_refusal = self.saved_at_ms.is_none() || age_ms >= REFUSAL_INTERVAL_MS;
 
         if is_time_due || (may_save_refusal && cx.system.has_unsaved_expiry()) {
@@ -35,15 +37,19 @@ impl IsolationSaver {
 
     /// With a leader, the clock entry of the stop keeps the time.
     pub(crate) fn before_stop(&mut self, cx: &Context) {
-        if cx.raft.leader().is_none() || cx.system.is_isolated() || cx.system.has_unsaved_expiry() {
+        let is_alone = cx.raft.leader().is_none() || cx.system.is_isolated();
+        if (is_alone && cx.system.has_sessions())
+            || cx.system.has_unsaved_expiry()
+            || cx.system.has_unsaved_local_time()
+        {
             self.save(cx);
         }
     }
 
     fn save(&mut self, cx: &Context) {
-        if let Some((isolation, expired_tokens)) = cx.system.take_isolation() {
+        if let Some(record) = cx.system.take_isolation() {
             self.saved_at_ms = Some(cx.uptime_ms());
-            cx.files.save(Update::Isolation(isolation, expired_tokens));
+            cx.files.save(Update::Isolation(Box::new(record)));
         }
     }
 }

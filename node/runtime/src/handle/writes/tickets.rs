@@ -11,7 +11,6 @@ use crate::cluster::error::{Error, Outcome};
 use crate::config::environment::Entropy;
 use crate::config::metrics::CredentialKind;
 use crate::config::time::millis;
-use crate::handle::read::Consistency;
 use crate::handle::{Handle, Node, Untyped, check_size};
 use crate::state::system;
 use crate::state::system::tickets::{Command, RejectReason, Reply, TICKETS_MAX, TicketHash};
@@ -128,10 +127,10 @@ impl<S: StateMachine> Tickets<S> {
     /// The maximum length of a consumer id, in bytes.
     pub const CONSUMER_BYTES_MAX: usize = 64;
 
-    /// Issues a one-time ticket that can be consumed within `ttl` (1 s to 400 days). The TTL is
-    /// measured in log time, which pauses while there is no leader, so a ticket may expire late but
-    /// never early. The consumer receives `payload`. The log stores the payload unencrypted, so the
-    /// payload must not be secret.
+    /// Issues a one-time ticket that can be consumed within `ttl` (1 s to 400 days). The TTL
+    /// includes outages of the cluster, which each member measures with its own clocks. The
+    /// consumer receives `payload`. The log stores the payload unencrypted, so the payload must not
+    /// be secret.
     ///
     /// The ticket is committed when this method returns. Dropping the future may leave an unused
     /// ticket behind.
@@ -239,6 +238,8 @@ impl<S: StateMachine> Tickets<S> {
             return Ok(Err(self.count_refusal(RejectReason::Unknown)));
         };
 
+        self.withdraw_if_outage_expired(ticket.name()).await?;
+
         let purpose = self.purpose.clone();
         let consumer = consumer.to_vec();
         match self.propose(Command::Consume { name: ticket.name(), purpose, consumer }).await? {
@@ -246,6 +247,21 @@ impl<S: StateMachine> Tickets<S> {
             Reply::Refused(reason) => Ok(Err(self.count_refusal(reason))),
             other => unreachable!("unexpected reply to consuming a ticket: {other:?}"),
         }
+    }
+
+    /// Withdraws a ticket that is valid in log time only because the cluster has had an outage. All
+    /// members then refuse it as expired, and no clock takes part in applying a command.
+    async fn withdraw_if_outage_expired(&self, name: TicketHash) -> Result<(), Error> {
+        let handle = &self.node.handle;
+        if handle.system.needs_confirmation() {
+            handle.catch_up().await?;
+        }
+
+        bug!(TicketOutlastsOutage => return Ok(()));
+        if handle.system.has_outage_expired(&name) {
+            self.propose(Command::Withdraw { name, purpose: self.purpose.clone() }).await?;
+        }
+        Ok(())
     }
 
     /// Marks a consumed ticket as spent. The consumer of a ticket can normally consume it again, to
@@ -279,15 +295,8 @@ impl<S: StateMachine> Tickets<S> {
     /// # Errors
     /// As for [`Node::read`].
     pub async fn count_valid(&self) -> Result<usize, Error> {
-        let purpose = self.purpose.clone();
-        let count = move |state: &system::State, position: system::LogPosition| {
-            state.tickets.count_open(&purpose, position.time)
-        };
-        self.node
-            .handle
-            .read_system(Consistency::Linearizable, count)
-            .await
-            .map(|result| result.value)
+        self.node.handle.catch_up().await?;
+        Ok(self.node.handle.system.count_valid_tickets(&self.purpose))
     }
 
     /// Counts a refused ticket in the metrics, and returns `reason` unchanged.

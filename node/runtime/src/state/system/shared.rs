@@ -1,8 +1,11 @@
 //! `SharedState`: this member's copy of the system state. The applier task writes the state, and
 //! other tasks read it under a lock without going through the applier.
 
+mod credentials;
+
 use super::epochs::Subject;
 use super::expired_tokens::{DatedToken, ExpiredTokens};
+use super::local_time::{LocalClock, LocalTime, MemberTags};
 use super::previous_run::PreviousRun;
 use super::{Command, Reply, State};
 use crate::cluster::capabilities::{Capabilities, Capability, TOKEN_REVOCATION};
@@ -16,7 +19,7 @@ use crate::state::capacity::Capacity;
 use crate::state::retries::RetryCache;
 use crate::state::system::wrapping::KeyWrapper;
 use crate::state::views::Views;
-use holm_raft_core::{EntryId, Index, LogTime, bug};
+use holm_raft_core::{EntryId, Index, LogTime, MemberId, bug};
 use holm_transport::{Epoch, KeyRing};
 use serde::{Deserialize, Serialize};
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU32, AtomicU64, Ordering};
@@ -54,6 +57,10 @@ pub struct SharedState {
     /// Notified when the published status changes.
     pub(crate) status_changed: Notify,
     clock: Arc<dyn Clock>,
+    /// The clock's reading when this process opened the member.
+    started_ms: u64,
+    /// Whether this member is the cluster's only voter.
+    pub(crate) is_only_voter: AtomicBool,
     /// The cluster secrets. `None` if the cluster uses insecure links.
     secrets: RwLock<Option<KeyRing>>,
     /// The cluster's name.
@@ -96,16 +103,45 @@ struct AppliedState {
     /// What earlier processes of this member have measured.
     earlier_isolation: Isolation,
     expired_tokens: ExpiredTokens,
-    /// Whether `expired_tokens` has changed since it was last handed out for saving.
+    /// Whether `expired_tokens` or the outages have changed since they were handed out for saving.
     has_unsaved_expiry: bool,
+    local_clock: LocalClock,
+    local_time: LocalTime,
+    /// `local_time` as it was last handed out for saving.
+    saved_local_time: LocalTime,
+    tags: MemberTags,
+}
+
+/// What a member saves so that a restart revives no session or ticket.
+#[derive(Clone, Default)]
+pub(crate) struct IsolationRecord {
+    isolation: Isolation,
+    expired_tokens: ExpiredTokens,
+    local_time: LocalTime,
+}
+
+impl IsolationRecord {
+    /// Encodes the parts one after another, in postcard.
+    pub(crate) fn encode(&self) -> Vec<u8> {
+        let parts = (&self.isolation, &self.expired_tokens, &self.local_time);
+        postcard::to_stdvec(&parts).expect("numbers are serializable")
+    }
+
+    /// 0.1.5 writes and reads only the first part, and 0.1.6 only the first two.
+    pub(crate) fn decode(body: &[u8]) -> Self {
+        let (isolation, rest) = postcard::take_from_bytes(body).unwrap_or_default();
+        let (expired_tokens, rest) = postcard::take_from_bytes(rest).unwrap_or_default();
+        let local_time = postcard::from_bytes(rest).unwrap_or_default();
+        Self { isolation, expired_tokens, local_time }
+    }
 }
 
 /// The time for which a member has run without applying an entry.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Isolation {
+struct Isolation {
     /// The index of the last applied entry.
-    pub(crate) index: u64,
-    pub(crate) elapsed_ms: u64,
+    index: u64,
+    elapsed_ms: u64,
 }
 
 /// The index and log time of a log entry.
@@ -127,6 +163,10 @@ impl SharedState {
             earlier_isolation: Isolation::default(),
             expired_tokens: ExpiredTokens::default(),
             has_unsaved_expiry: false,
+            local_clock: LocalClock::default(),
+            local_time: LocalTime::default(),
+            saved_local_time: LocalTime::default(),
+            tags: MemberTags::default(),
         };
 
         Self {
@@ -139,6 +179,8 @@ impl SharedState {
             revoked_token_count: AtomicU32::new(0),
             tokens_revoked: Notify::new(),
             status_changed: Notify::new(),
+            started_ms: clock.now(),
+            is_only_voter: AtomicBool::new(false),
             clock,
             secrets: RwLock::new(None),
             name: name.to_owned(),
@@ -159,16 +201,18 @@ impl SharedState {
     }
 
     /// Records what the storage says about the time before the restart.
-    pub(crate) fn resume(
-        &self,
-        previous_run: PreviousRun,
-        isolation: Isolation,
-        expired_tokens: ExpiredTokens,
-    ) {
+    pub(crate) fn resume(&self, me: MemberId, previous_run: PreviousRun, saved: IsolationRecord) {
+        self.resume_local_time(me, saved.local_time);
+
         let mut current = self.write();
         current.previous_run = previous_run;
-        current.earlier_isolation = isolation;
-        current.expired_tokens = expired_tokens;
+        current.earlier_isolation = saved.isolation;
+        current.expired_tokens = saved.expired_tokens;
+    }
+
+    /// Returns the time since this process opened the member.
+    pub(crate) fn uptime_ms(&self) -> u64 {
+        self.clock.now().saturating_sub(self.started_ms)
     }
 
     /// Records a committed entry, which is needed only for the first of each term.
@@ -387,16 +431,15 @@ impl SharedState {
         LogTime(current.position.time.0.saturating_add(elapsed_ms))
     }
 
-    /// Returns the remaining lifetime of a session token in milliseconds, or `None` once it has
-    /// expired. This member then keeps it expired.
-    pub(crate) fn check_expiry(&self, token: DatedToken) -> Option<u64> {
+    /// Returns the remaining lifetime of a session token at the log time `now`, in milliseconds, or
+    /// `None` once it has expired. This member then keeps it expired.
+    pub(crate) fn check_expiry(&self, token: DatedToken, now: u64) -> Option<u64> {
         let current = self.read();
         if current.expired_tokens.contains(token) {
             return None;
         }
 
         let applied_time = current.position.time.0;
-        let now = applied_time.saturating_add(self.elapsed_ms(&current));
         if now < token.expires {
             return Some(token.expires - now);
         }
@@ -417,21 +460,39 @@ impl SharedState {
         self.elapsed_ms(&self.read()) > EXTRAPOLATION_MS_MAX
     }
 
-    /// Whether a restart would revive a session token.
-    pub(crate) fn has_unsaved_expiry(&self) -> bool {
-        self.read().has_unsaved_expiry
+    /// Whether the cluster uses sessions.
+    pub(crate) fn has_sessions(&self) -> bool {
+        self.read().state.keys.policy().is_some()
     }
 
-    /// Returns what a restart needs to keep session tokens expired, if the cluster has any.
-    pub(crate) fn take_isolation(&self) -> Option<(Isolation, ExpiredTokens)> {
+    /// Whether a restart would revive a session token or a ticket.
+    pub(crate) fn has_unsaved_expiry(&self) -> bool {
+        let current = self.read();
+        let has_changed = current.has_unsaved_expiry;
+
+        // Until a confirmation, the origin changes with each entry of the backlog.
+        let is_settled = current.local_time.contact.is_confirmed();
+        drop(current);
+        has_changed || (is_settled && self.has_unsaved_local_time())
+    }
+
+    /// Returns what a restart needs to keep credentials expired, if the cluster has any.
+    pub(crate) fn take_isolation(&self) -> Option<IsolationRecord> {
         let mut current = self.write();
         self.record_isolation(&mut current);
         current.has_unsaved_expiry = false;
-        current.state.keys.policy()?;
+        if !current.state.has_credentials() {
+            return None;
+        }
 
         let elapsed_ms = self.elapsed_ms(&current);
         let isolation = Isolation { index: current.position.index.0, elapsed_ms };
-        Some((isolation, current.expired_tokens.clone()))
+        let local_time = self.take_local_time(&mut current);
+        Some(IsolationRecord {
+            isolation,
+            expired_tokens: current.expired_tokens.clone(),
+            local_time,
+        })
     }
 
     /// Keeps the tokens expired that have expired during the current isolation, if there is one.
@@ -515,6 +576,7 @@ impl SharedState {
     /// Applies a committed system command and wakes the waiting tasks.
     pub(crate) fn apply(&self, command: Command, index: Index, time: LogTime) -> Reply {
         let mut current = self.write();
+        self.before_advance(&mut current, index);
         let reply = current.state.apply(command, index, time);
         self.publish_revocations(&current.state);
         self.update_position(&mut current, LogPosition { index, time });
@@ -526,7 +588,9 @@ impl SharedState {
 
     /// Records that the log is applied up to this index and log time.
     pub(crate) fn set_applied(&self, index: Index, time: LogTime) {
-        self.update_position(&mut self.write(), LogPosition { index, time });
+        let mut current = self.write();
+        self.before_advance(&mut current, index);
+        self.update_position(&mut current, LogPosition { index, time });
     }
 
     pub(crate) fn freeze(&self) -> State {
@@ -540,6 +604,7 @@ impl SharedState {
         self.set_last_write(Index(0));
 
         let mut current = self.write();
+        self.before_advance(&mut current, index);
         current.state = state;
         self.publish_revocations(&current.state);
         self.update_position(&mut current, LogPosition { index, time });
@@ -553,6 +618,7 @@ impl SharedState {
             self.record_isolation(current);
             current.position = position;
             current.applied_at_ms = self.clock.now();
+            current.after_advance();
         }
     }
 

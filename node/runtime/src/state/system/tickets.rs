@@ -5,6 +5,7 @@
 //! ticket is dropped, which happens when the ticket expires but no earlier than [`RETRY_MS`] after
 //! it was consumed.
 
+use super::records;
 use holm_raft_core::limit::{self, Limit};
 use holm_raft_core::{LogTime, bug};
 use holm_state::collections::expiring::{Entry, Expiring};
@@ -112,6 +113,11 @@ impl TicketRecord {
     fn is_used(&self) -> bool {
         bug!(TicketAdmitsTwice => return false);
         self.consumer.is_some()
+    }
+
+    /// A withdrawal sets `expires` to 0.
+    const fn is_unused(&self) -> bool {
+        self.consumer.is_none() && self.expires > 0
     }
 
     fn is_retry_by(&self, consumer: &[u8]) -> bool {
@@ -267,12 +273,25 @@ impl TicketTable {
         self.tickets.next_expiry()
     }
 
-    /// Returns the number of tickets for `purpose` that can still be consumed at log time `now`.
-    pub(crate) fn count_open(&self, purpose: &[u8], now: LogTime) -> usize {
-        let is_open = |ticket: &&TicketRecord| {
-            ticket.purpose == purpose && ticket.consumer.is_none() && now.0 < ticket.expires
+    /// Returns the tickets for `purpose` that can still be consumed at log time `now`.
+    pub(super) fn open(&self, purpose: &[u8], now: LogTime) -> impl Iterator<Item = &TicketHash> {
+        let is_open = move |ticket: &TicketRecord| {
+            ticket.purpose == purpose && ticket.is_unused() && now.0 < ticket.expires
         };
-        self.tickets.values().filter(is_open).count()
+        self.tickets.iter().filter(move |(_, ticket)| is_open(ticket)).map(|(name, _)| name)
+    }
+
+    /// Returns the tickets that are neither consumed nor withdrawn, without the records.
+    pub(super) fn unused(&self) -> impl Iterator<Item = &TicketHash> {
+        self.tickets
+            .iter()
+            .filter(|(_, ticket)| ticket.is_unused() && !records::is_record(&ticket.purpose))
+            .map(|(name, _)| name)
+    }
+
+    /// Returns the log time at which a ticket expires, unless it is consumed or withdrawn.
+    pub(super) fn expiry_if_unused(&self, name: &TicketHash) -> Option<u64> {
+        self.tickets.get(name).filter(|ticket| ticket.is_unused()).map(|ticket| ticket.expires)
     }
 
     /// Returns the payloads of all unspent tickets for `purpose`.
@@ -373,8 +392,8 @@ mod tests {
         };
         let issue = Command::Issue { name, purpose, payload, ttl, retention_ms: 50, void_after };
         tickets.apply(issue, LogTime(0));
-        assert_eq!(tickets.count_open(PURPOSE, LogTime(99)), 1);
-        assert_eq!(tickets.count_open(PURPOSE, LogTime(100)), 0);
+        assert_eq!(tickets.open(PURPOSE, LogTime(99)).count(), 1);
+        assert_eq!(tickets.open(PURPOSE, LogTime(100)).count(), 0);
         assert_eq!(tickets.apply(consume(1, 1), LogTime(100)), expired());
         assert_eq!(tickets.apply(consume(1, 1), LogTime(149)), expired());
         assert_eq!(tickets.apply(consume(1, 1), LogTime(150)), unknown());
