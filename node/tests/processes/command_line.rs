@@ -193,7 +193,7 @@ const FAILURES: [(&str, i32); 73] = [
     ("inspect wal DIR/nothing", 1),
     ("install DIR/nothing", 1),
     ("join --ticket a/4/60rk --member 127.0.0.1 --insecure --dir DIR/new", 2),
-    ("join --ticket TICKET --member 127.0.0.1:1 --insecure --dir DIR/new --timeout 50ms", 1),
+    ("join --ticket TICKET --member 127.0.0.1:1 --insecure --dir DIR/new --timeout 50ms", 6),
     ("join --ticket TICKET --member 127.0.0.1:1 --secret-file DIR/nothing --dir DIR/new", 1),
     ("keygen --out DIR/there", 1),
     ("keys list", 1),
@@ -443,7 +443,7 @@ fn control_characters_are_escaped() {
     for line in tables.into_iter().chain(["members list -o json", "kv list -o json"]) {
         assert_contains(&holm(line).ok(), escaped);
     }
-    holm("kv get").arg(format!("{name} is missing")).fails(1, escaped);
+    holm("kv get").arg(format!("{name} is missing")).fails(5, escaped);
     // Only a terminal gets an escaped value, and shortened cells.
     assert_eq!(holm("kv get").arg(name).ok_without_warning(), value);
     assert!(PtyProcess::start(holm("kv get").arg(name)).read_to_end().starts_with(r"\u001b[2Jxx"));

@@ -32,6 +32,12 @@ impl Site {
         self.cluster.holm(1, line).fails(1, expected).stdout
     }
 
+    /// Runs an import that must accept one bundle, and reject another with `expected`.
+    #[track_caller]
+    fn fails_in_part(&self, line: &str, expected: &str) {
+        self.cluster.holm(1, line).fails(6, expected);
+    }
+
     /// Runs a command that must succeed with a warning that contains `expected`.
     #[track_caller]
     fn warns(&self, line: &str, expected: &str) {
@@ -109,7 +115,7 @@ fn rule_1_single_member_islands_exchange() {
     plant.restart_after(|| ());
     assert_eq!(plant.holm("kv get config/dns --of harbour"), "10.0.0.2");
     assert!(plant.holm("courier list").ends_with("12 (numbers 1 to 12)"));
-    plant.fails("courier answer harbour 1", "waits for a courier");
+    plant.cluster.holm(1, "courier answer harbour 1").fails(6, "waits for a courier");
     plant.fails("courier remove harbour", "--force");
     plant.holm("courier export harbour STICK");
     assert!(harbour.holm("inspect bundle STICK --list").contains("12: put orders/7"));
@@ -124,7 +130,8 @@ fn rule_1_single_member_islands_exchange() {
     assert_eq!(plant.holm("courier import STICK"), "harbour: nothing new in config/");
     assert!(plant.holm("courier answer harbour 1").starts_with("200 "));
     let refusal = "harbour refused request 2 (put orders/7)";
-    assert!(plant.fails("courier answer harbour 2", refusal).starts_with("409 "));
+    let answer = plant.cluster.holm(1, "courier answer harbour 2").fails(5, refusal);
+    assert!(answer.stdout.starts_with("409 "));
     assert!(plant.holm("courier requests harbour").contains("put orders/7  applied at revision 2"));
     assert_eq!(plant.holm("courier requests harbour --refused -o json").lines().count(), 11);
 }
@@ -249,8 +256,8 @@ fn reset_rejects_ambiguous_or_old_origin() {
         harbour.holm(&format!("courier add plant --replace --key {} --gives {prefix}", plant.key));
         harbour.export("")
     });
-    plant.fails("courier import STICK", "import --reset");
-    plant.fails("courier import STICK --reset", "different new origins");
+    plant.fails_in_part("courier import STICK", "import --reset");
+    plant.fails_in_part("courier import STICK --reset", "different new origins");
     fs::remove_file(stale).unwrap();
     assert!(plant.holm("courier import STICK --reset").starts_with("harbour: reset; "));
     plant.holm("courier import STICK --reset");
@@ -272,7 +279,7 @@ fn rollback_is_detected_and_reset() {
     let import = harbour.cluster.holm(1, "courier import STICK").run();
     assert_contains(&import.stderr, "it was rolled back");
     harbour.export("");
-    plant.fails("courier import STICK", "fork: the history of `harbour` has forked");
+    plant.fails_in_part("courier import STICK", "fork: the history of `harbour` has forked");
     assert!(plant.holm("courier import STICK --reset").starts_with("harbour: reset; 1 key"));
     plant.cluster.holm(1, "courier import --reset --force").arg(lost).fails(1, "old bundle");
     plant.fails("courier import STICK --reset --force", "a single file");

@@ -125,5 +125,5 @@ fn wrong_port_names_the_other_port() {
     let ticket = cluster.holm(1, "members invite").ok();
     let flags = "--secret-file node1/secrets --dir new --timeout 1ms";
     let join = format!("join --ticket {ticket} --member {} {flags}", cluster.endpoint(1));
-    cluster.holm(1, &join).fails(1, "its peer port");
+    cluster.holm(1, &join).fails(6, "its peer port");
 }

@@ -257,7 +257,7 @@ fn grown_cluster_is_restored_only_with_current_topology() {
     // This is the state after an interruption, with a wrong secret.
     fs::remove_file(cluster.path("node2/holm.toml")).unwrap();
     write_file(&cluster.path("node2/secrets"), "wrong", 0o600);
-    cluster.holm(1, &format!("{join} --no-relay")).fails(1, "was already admitted");
+    cluster.holm(1, &format!("{join} --no-relay")).fails(6, "was already admitted");
 
     let current = cluster.holm(1, "topology").ok();
     assert_eq!(current.trim(), cluster.read("node2/topology.toml").trim());

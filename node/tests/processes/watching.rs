@@ -32,7 +32,7 @@ fn cli_applies_lists_and_expires_keys() {
     let text = r#"{"expect":{"a/1":0},"put":{"a/1":{"text":"one"},"a/2":{"value":"AAE="}}}"#;
     std::fs::write(cluster.path("changes.json"), text).unwrap();
     assert_eq!(run("kv apply changes.json"), "1\n");
-    assert_eq!(cluster.holm(1, "kv apply changes.json").run().code, 1);
+    assert_eq!(cluster.holm(1, "kv apply changes.json").run().code, 5);
     assert_eq!(run("kv put lock holder --ttl 10ms"), "2\n");
     assert_eq!(run("kv list a/"), "a/1  1  one\na/2  1  (2 bytes)\n");
     assert_eq!(run("kv list a/ --keys-only"), "a/1\na/2\n");

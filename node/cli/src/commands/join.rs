@@ -202,7 +202,9 @@ fn address_warning(args: &JoinArgs) -> Option<String> {
 /// Converts the error of the admission. A request without a response may have taken effect.
 fn admission_failure(error: JoinError) -> Failure {
     match error {
-        JoinError::Unanswered { .. } => Failure::unknown(error),
+        JoinError::Unanswered { .. } => {
+            Failure::unknown(format!("{error}; an attempt may still have admitted it"))
+        }
         _ => error.into(),
     }
 }

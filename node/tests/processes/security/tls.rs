@@ -56,9 +56,12 @@ pub(super) fn assert_rejected(member: &Member, flags: &str, reason: &str) {
     let (line, mut timeout_ms) = (format!("counter add n --endpoint {} {flags}", url(member)), 0);
     let attempt = || {
         timeout_ms += 25;
-        member.holm(1, &format!("{line} --timeout {timeout_ms}ms")).fails(1, "holm: ")
+        member.holm(1, &format!("{line} --timeout {timeout_ms}ms")).run()
     };
-    assert_eq!(poll(attempt, |outcome| outcome.stderr.contains(reason)).stdout, "");
+
+    // An attempt that times out has an unknown outcome, but none may succeed.
+    let outcome = poll(attempt, |outcome| outcome.code == 0 || outcome.stderr.contains(reason));
+    assert_eq!((outcome.code, outcome.stdout.as_str()), (1, ""), "{outcome:?}");
 }
 
 #[test]
