@@ -160,7 +160,7 @@ const TICKET: &str = "a/4/60rk-4csm-6mv3-ee1s-c5h6-6s35-cst9";
 /// At least one failing invocation of each command, with its exit code. `DIR` is a directory that
 /// contains `sound.toml` and a file named `there`, and `PORT` is in use. Commands that contact a
 /// member find none.
-const FAILURES: [(&str, i32); 73] = [
+const FAILURES: [(&str, i32); 74] = [
     ("backup DIR/new", 1),
     ("backup DIR/there", 1),
     ("bench --clients 0", 2),
@@ -231,6 +231,7 @@ const FAILURES: [(&str, i32); 73] = [
     ("serve --config DIR/sound.toml --http 127.0.0.1:PORT", 1),
     ("status --cluster", 1),
     ("token new --name a --role read --out DIR/there", 1),
+    ("token revoke a", 1),
     ("topology", 1),
     ("transfer", 1),
     ("verify --timeout 50ms", 1),

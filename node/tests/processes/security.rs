@@ -77,7 +77,7 @@ fn revoked_token_stays_refused_after_restart() {
     assert_eq!(output, format!("{} is revoked on all members\n", leaked.hash()));
 
     cluster.kill(1);
-    assert!(cluster.holm(1, "inspect log node1/data").ok().contains("revoke_tokens"));
+    assert!(cluster.holm(1, "inspect log node1/data").ok().contains("revoke tokens"));
     cluster.restart(1);
     run_as(&cluster, &leaked, "kv list").fails(1, "the token is revoked");
     run_as(&cluster, &admin, "counter add n").ok();

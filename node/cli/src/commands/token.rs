@@ -1,6 +1,6 @@
 //! `holm token`: creates and revokes access tokens for the HTTP API.
 
-use super::client::fetch_json;
+use super::client::{NOT_HOLM_ERROR, check_status};
 use super::{ClientArgs, Failure, block_on, print, print_error};
 use crate::client::{ClientRequest, percent_encode};
 use axum::http::Method;
@@ -8,6 +8,7 @@ use clap::{Args, Subcommand};
 use holm_runtime::config::access_settings::token_entry;
 use holm_server::setup::write_new;
 use holm_server::web::access::{Grant, InvalidGrant, Token, TokenHash, TokenRole};
+use holm_server::web::response::NO_ROUTE_ERROR;
 use serde::Deserialize;
 use std::path::PathBuf;
 use zeroize::Zeroizing;
@@ -91,8 +92,13 @@ pub(super) fn run(action: &TokenAction) -> Result<(), Failure> {
 async fn revoke(RevokeArgs { name, client_args }: &RevokeArgs) -> Result<(), Failure> {
     let path = format!("/v1/tokens/{}", percent_encode(name));
     let request = ClientRequest::idempotent(Method::DELETE, path, "");
-    let Revocation { revoked, unchecked } = fetch_json(client_args, &request).await?;
+    let response = client_args.send(&request).await?;
+    if response.problem().is_some_and(|problem| problem.error == NO_ROUTE_ERROR) {
+        let hint = "upgrade all members to 0.2.0, or check the path of --endpoint";
+        return Err(format!("this member can't revoke tokens; {hint}").into());
+    }
 
+    let Revocation { revoked, unchecked } = check_status(response)?.json().ok_or(NOT_HOLM_ERROR)?;
     for hash in revoked {
         print(format!("{hash} is revoked on all members\n").as_bytes())?;
     }
