@@ -1,8 +1,8 @@
 //! The routes for claims, which are exclusive leases on keys. `/v1/claims/{key}` acquires, renews,
 //! shows and releases a claim, and `/v1/claims` lists the claims.
 //!
-//! A claim belongs to whoever has its fencing token. The replicated state decides each request, so
-//! it does not matter which member or connection the request uses.
+//! A claim belongs to the client that has its fencing token. The replicated state decides each
+//! request, so it does not matter which member or connection the request uses.
 
 mod origins;
 
