@@ -1,7 +1,7 @@
 //! What the attempts of a request prove: a definite no, or that a write may have taken effect.
 
 use crate::client::{ClientError, ClientRequest, ClientResponse, Retry, Sent};
-use axum::http::StatusCode;
+use axum::http::{Method, StatusCode};
 use holm_server::terminal::shell_word;
 use serde_json::Value;
 
@@ -46,7 +46,10 @@ pub(super) fn is_unknown(retry: &Retry<'_>, result: &Result<ClientResponse, Clie
 /// lock` from the state of its claim, and `holm kv import --keep-existing` from the existing keys.
 fn reports_wanted_state(request: &ClientRequest, response: &ClientResponse) -> bool {
     let is_import = request.path.starts_with("/v1/kv") && request.key.is_none();
-    let is_claim = request.path.starts_with("/v1/claims");
+
+    // A release may be refused because its own earlier attempt has ended the claim.
+    let is_claim = request.path.starts_with("/v1/claims") && request.method != Method::DELETE;
+
     let is_about_state =
         matches!(response.status, StatusCode::CONFLICT | StatusCode::PRECONDITION_FAILED);
     (is_import || is_claim) && is_about_state && response.problem().is_some()

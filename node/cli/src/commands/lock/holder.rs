@@ -222,6 +222,8 @@ impl<'a> Lock<'a> {
 
     async fn release(&self) -> Release {
         let client_args = &self.args.client_args;
+
+        // If an attempt has an unknown outcome, `send` fails instead of returning a retry's 412.
         let request = ClientRequest { method: Method::DELETE, ..ClientRequest::get(self.path()) };
         let status = client_args.send(&request).await.ok().map(|response| response.status);
 
@@ -236,7 +238,7 @@ impl<'a> Lock<'a> {
             return Release::Lost;
         }
 
-        print_error("warning: can't release the lock; it expires after its TTL");
+        print_error("warning: the lock may not have been released; it expires after its TTL");
         Release::NotKnownToBeLost
     }
 
@@ -258,7 +260,7 @@ impl<'a> Lock<'a> {
 mod tests {
     use super::*;
     use crate::client::mock::MockServer;
-    use crate::client::mock::Reaction::{Json, Member, Proxy, RetryAfter};
+    use crate::client::mock::Reaction::{Disconnect, Json, Member, Proxy, RetryAfter};
     use crate::commands::{Cli, Command};
     use clap::Parser;
 
@@ -275,6 +277,7 @@ mod tests {
             ([Member(412), Member(412)], Release::Lost),
             ([Member(412), Json(r#"{"token":7}"#)], Release::NotKnownToBeLost),
             ([Member(403), Member(412)], Release::NotKnownToBeLost),
+            ([Disconnect, Member(412)], Release::NotKnownToBeLost),
         ] {
             let mock = MockServer::start(&script).await;
             let line = format!("holm lock a --ttl 1h --endpoint {} -- true", mock.endpoint);
