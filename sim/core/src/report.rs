@@ -328,6 +328,8 @@ const NODE_EVENTS: &[&str] = &[
     "idle periods without a fault",
     "isolations with timely warnings",
     "light loads without a fault",
+    "members cut off with a revoked session",
+    "outages that outlasted credentials",
     "access tokens revoked",
     "answers in a claim's name",
     "backups taken",

@@ -19,8 +19,8 @@ use crate::node_sim::context::findings::{
 use crate::node_sim::context::{RunState, conditions, configurations, findings, wait_until};
 use crate::node_sim::faults::Nemesis;
 use crate::node_sim::scenarios::{
-    address_change, as_new, divergence, idle_expiry, priorities, site_failures, slow_disks,
-    steady_state,
+    address_change, as_new, credentials, divergence, idle_expiry, priorities, site_failures,
+    slow_disks, steady_state,
 };
 use crate::node_sim::schedule::{Plan, Scenario, Settings, streams};
 use crate::node_sim::workloads::clients::{NodeClient, Observations};
@@ -355,6 +355,9 @@ async fn run_closing_scenarios(nemesis: &Nemesis) {
         idle_expiry::check(members).await;
     }
 
+    if is_selected(9, 5) {
+        credentials::check(nemesis).await;
+    }
     if is_selected(7, 1) {
         nemesis.check_disk_health().await;
     }

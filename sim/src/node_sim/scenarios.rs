@@ -2,6 +2,7 @@
 
 pub(crate) mod address_change;
 pub(crate) mod as_new;
+pub(crate) mod credentials;
 mod disk_health;
 pub(crate) mod divergence;
 mod fault_tolerance;

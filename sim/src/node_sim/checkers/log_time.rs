@@ -182,6 +182,11 @@ pub(crate) fn record_committed(&Entry { id, time, kind, .. }: &Entry) {
     });
 }
 
+/// Returns the clock reading of each member that has started, in milliseconds.
+pub(crate) fn clock_readings() -> BTreeMap<u64, u64> {
+    Times::with(|times| times.clocks.iter().map(|(id, member)| (*id, member.clock.now())).collect())
+}
+
 /// Returns the highest index that any member may have applied.
 pub(crate) fn last_index() -> u64 {
     Times::with(|times| times.committed.keys().next_back().copied().unwrap_or(0))

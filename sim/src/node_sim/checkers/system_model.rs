@@ -27,6 +27,7 @@ const COMMAND_V1: u8 = 1;
 const TICKETS: u8 = 1;
 const ISSUE: u8 = 0;
 const CONSUME: u8 = 1;
+const WITHDRAW: u8 = 3;
 const CLAIMS: u8 = 4;
 const ACQUIRE: u8 = 0;
 const RENEW: u8 = 1;
@@ -76,6 +77,8 @@ pub(crate) struct Ticket {
     kept_until: u64,
     /// The time and the consumer of the first attempt to consume the ticket.
     pub(crate) first_use: Option<(u64, Vec<u8>)>,
+    /// Whether the ticket was withdrawn before that attempt.
+    pub(crate) is_withdrawn: bool,
 }
 
 impl Grant {
@@ -189,7 +192,7 @@ impl SystemModel {
                             issued_at: now,
                             expires_at: now + ttl,
                             kept_until,
-                            first_use: None,
+                            ..Ticket::default()
                         },
                     );
                 }
@@ -197,10 +200,15 @@ impl SystemModel {
             [TICKETS, CONSUME, consume @ ..] => {
                 let (hash, _, consumer): (_, &[u8], _) = from_bytes(consume)?;
                 let ticket = self.tickets.entry(hash).or_default();
-                if ticket.first_use.is_none() && now < ticket.expires_at {
+                if ticket.first_use.is_none() && !ticket.is_withdrawn && now < ticket.expires_at {
                     ticket.kept_until = ticket.kept_until.max(now + TICKET_RETRY_MS);
                 }
                 ticket.first_use.get_or_insert((now, consumer));
+            }
+            [TICKETS, WITHDRAW, withdraw @ ..] => {
+                if let Some(ticket) = self.tickets.get_mut(&from_bytes::<[u8; 32]>(withdraw)?) {
+                    ticket.is_withdrawn |= ticket.first_use.is_none();
+                }
             }
             [CLAIMS, ACQUIRE, claim @ ..] => self.claim(index, now, from_bytes(claim)?),
             [CLAIMS, RENEW, renewal @ ..] => {

@@ -3,11 +3,13 @@
 //! ticket once more.
 //!
 //! Invariant: the first consumer in the log gets the payload, also on each retry, if and only if
-//! its entry lies within the TTL. All other consumers are refused.
+//! its entry lies within the TTL. All other consumers are refused. After an outage, a member may
+//! withdraw the ticket, but only if its own clock shows that the TTL has passed.
 
 use super::clients::NodeClient;
 use crate::checkers::describe;
 use crate::common::excuse::Excuse;
+use crate::node_sim::checkers::log_time;
 use crate::node_sim::checkers::system_model::SystemModel;
 use crate::node_sim::context::disturbances::Disturbances;
 use crate::node_sim::context::findings::{count_event, ensure, has_violation, report};
@@ -35,6 +37,16 @@ struct Ledger(BTreeMap<u64, IssuedTicket>);
 struct IssuedTicket {
     text: Rc<str>,
     ttl_millis: u64,
+    /// The members' clocks before the ticket was requested.
+    readings: BTreeMap<u64, u64>,
+}
+
+impl IssuedTicket {
+    /// Returns the ticket's age on the fastest clock, in milliseconds.
+    fn age_ms(&self) -> u64 {
+        let now = log_time::clock_readings();
+        self.readings.iter().map(|(member, reading)| now[member] - reading).max().unwrap_or(0)
+    }
 }
 
 impl RunState for Ledger {}
@@ -61,6 +73,7 @@ impl NodeClient {
             if let Some(node) = member.running() {
                 let ttl = Duration::from_millis(ttl_millis);
                 let payload = ticket.to_le_bytes();
+                let readings = log_time::clock_readings();
                 match tickets_of(&node).issue(ttl, &payload).await {
                     Ok(issued) => {
                         count_event("tickets made");
@@ -68,7 +81,7 @@ impl NodeClient {
                         self.trace_response(operation, 1);
 
                         let text = issued.reveal().as_str().into();
-                        let record = IssuedTicket { text, ttl_millis };
+                        let record = IssuedTicket { text, ttl_millis, readings };
                         Ledger::with(|Ledger(ledger)| {
                             ledger.entry(ticket).or_insert(record);
                         });
@@ -225,6 +238,18 @@ fn check_response(ticket: u64, consumer: u64, payload: Option<&[u8]>) {
 
     let own_payload = ticket.to_le_bytes();
     let ttl = Ledger::with(|Ledger(all)| all[&ticket].ttl_millis);
+
+    // No client withdraws these tickets.
+    let is_withdrawn = SystemModel::with(|model| {
+        model.tickets.values().any(|issued| issued.payload == own_payload && issued.is_withdrawn)
+    });
+    if is_withdrawn {
+        let age = Ledger::with(|Ledger(all)| all[&ticket].age_ms());
+        return ensure(payload.is_none() && age >= ttl, EXPIRY, || {
+            format!("ticket {ticket} was withdrawn after at most {age} of {ttl} ms")
+        });
+    }
+
     let age_if_first = SystemModel::with(|model| {
         model.tickets.values().filter(|issued| issued.payload == own_payload).find_map(|issued| {
             let (time, first) = issued.first_use.as_ref()?;

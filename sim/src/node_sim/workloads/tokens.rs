@@ -28,7 +28,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use tokio::time::Instant;
 
-const VALID_ACCEPTED: &str = "valid sessions are accepted";
+pub(crate) const VALID_ACCEPTED: &str = "valid sessions are accepted";
 const MONOTONIC: &str = "revocation is monotonic";
 const REVOKED_REFUSED: &str = "revoked tokens are rejected";
 
@@ -78,13 +78,15 @@ pub(super) fn first_token() -> Option<String> {
     FirstToken::with(|FirstToken(token)| token.clone())
 }
 
-/// Returns session options under which keys rotate during a run but sessions never expire.
-pub(super) fn options() -> SessionOptions {
+/// Returns session options under which keys rotate during a run but sessions never expire, and no
+/// member is cut off. The scenario `credentials` checks both limits.
+pub(crate) fn options() -> SessionOptions {
     // The faults of a run may last for a day, and a clock may be fast.
     const LIFE: Duration = Duration::from_hours(36);
 
     SessionOptions {
         life: LIFE,
+        isolation_limit: LIFE,
         rotation: Duration::from_secs(2),
         grace: LIFE * 2,
         ..SessionOptions::new("visit")

@@ -9,6 +9,7 @@ use crate::node_sim::context::conditions::is_exact;
 use crate::node_sim::context::disturbances::Disturbances;
 use crate::node_sim::context::findings::now;
 use crate::node_sim::schedule::{Place, streams};
+use holm_runtime::config::time::PLAUSIBLE_FROM;
 use holm_runtime::topology::Topology;
 use holm_runtime::{Clock, Config, Entropy, Environment, KeyRing, Listen, Secret, Security, Start};
 use holm_wal::{Runner, SimDisk};
@@ -288,7 +289,18 @@ impl Entropy for SeededEntropy {
     }
 }
 
-/// A monotonic clock with its own rate and offset relative to simulated time.
+/// How a machine's wall clock is set wrong.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum WallClockError {
+    None,
+    /// The clock has started in 1970.
+    Unset,
+    DayBehind,
+    YearsAhead,
+}
+
+/// A monotonic clock with its own rate and offset relative to simulated time, and a wall clock that
+/// follows it.
 pub(crate) struct SkewedClock(Mutex<ClockState>);
 
 #[derive(Clone, Copy)]
@@ -300,6 +312,9 @@ struct ClockState {
     rate: u64,
     /// The rate in the absence of faults.
     normal_rate: u64,
+    /// The reading at the start of the run.
+    first_reading: u64,
+    wall_error: WallClockError,
 }
 
 impl SkewedClock {
@@ -308,7 +323,18 @@ impl SkewedClock {
     pub(crate) fn new(place: &Place) -> Self {
         let base_reading = place.ahead * 1_000;
         let rate = place.rate;
-        Self(Mutex::new(ClockState { base_reading, base_time: 0, rate, normal_rate: rate }))
+        Self(Mutex::new(ClockState {
+            base_reading,
+            base_time: 0,
+            rate,
+            normal_rate: rate,
+            first_reading: base_reading,
+            wall_error: WallClockError::None,
+        }))
+    }
+
+    pub(crate) fn set_wall_error(&self, error: WallClockError) {
+        self.change(|state| state.wall_error = error);
     }
 
     /// Sets the rate to `permille` thousandths of the clock's normal rate.
@@ -343,5 +369,18 @@ impl Clock for SkewedClock {
     /// Returns the clock's reading in milliseconds.
     fn now(&self) -> u64 {
         self.0.lock().expect("lock is not poisoned").reading_at(now()) / 1_000
+    }
+
+    fn wall_time(&self) -> Duration {
+        const DAY: Duration = Duration::from_hours(24);
+
+        let state = *self.0.lock().expect("lock is not poisoned");
+        let start = match state.wall_error {
+            WallClockError::None => PLAUSIBLE_FROM + 2 * DAY,
+            WallClockError::Unset => Duration::ZERO,
+            WallClockError::DayBehind => PLAUSIBLE_FROM + DAY,
+            WallClockError::YearsAhead => PLAUSIBLE_FROM + 2_000 * DAY,
+        };
+        start + Duration::from_micros(state.reading_at(now()) - state.first_reading)
     }
 }
