@@ -1,5 +1,5 @@
 //! Three members under a real memory cap. The store fills up to its default limit, and survives a
-//! restart, a snapshot installation and a backup while full. `holm snapshot` then frees the disk.
+//! restart, a snapshot installation and a backup while full. `holm compact` then frees the disk.
 #![cfg(target_os = "linux")]
 
 use crate::support::{

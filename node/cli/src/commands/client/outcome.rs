@@ -42,7 +42,7 @@ pub(super) fn is_unknown(retry: &Retry<'_>, result: &Result<ClientResponse, Clie
     }
 }
 
-/// Returns whether the command goes on from this refusal, whatever earlier attempts did: `holm
+/// Returns whether the command continues from this refusal, whatever earlier attempts did: `holm
 /// lock` from the state of its claim, and `holm kv import --keep-existing` from the existing keys.
 fn reports_wanted_state(request: &ClientRequest, response: &ClientResponse) -> bool {
     let is_import = request.path.starts_with("/v1/kv") && request.key.is_none();

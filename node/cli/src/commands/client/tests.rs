@@ -63,7 +63,7 @@ async fn failed_read_is_neither_no_nor_unknown() {
 }
 
 #[tokio::test]
-async fn lock_and_import_go_on_from_refused_retry() {
+async fn lock_and_import_continue_from_refused_retry() {
     for path in ["/v1/claims/k", "/v1/kv"] {
         let mock = MockServer::start(&[Disconnect, Member(409)]).await;
         let request = ClientRequest { path: path.into(), ..write() };

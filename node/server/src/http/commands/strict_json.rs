@@ -1,5 +1,5 @@
-//! Decodes an application's JSON, and refuses the unknown fields that serde would drop. Such a field
-//! may be a misspelt condition, without which a command would apply unconditionally.
+//! Decodes an application's JSON, and refuses the unknown fields that serde would drop. Such a
+//! field may be a misspelt condition, without which a command would apply unconditionally.
 
 use holm_state::codec;
 use serde::Serialize;
