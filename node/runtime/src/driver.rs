@@ -36,7 +36,6 @@ mod tick_timer;
 pub use crate::messages::control::CallError;
 pub(crate) use context::options::{DriverOptions, StartMode, UnknownDatabase};
 pub(crate) use housekeeping::interval_factor;
-pub(crate) use peers::queries::non_member_identity;
 pub(crate) use requests::proposals::Proposal;
 pub(crate) use requests::reads::ReadMode;
 pub(crate) use requests::request::DriverRequest;

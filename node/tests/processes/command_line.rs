@@ -160,7 +160,7 @@ const TICKET: &str = "a/4/60rk-4csm-6mv3-ee1s-c5h6-6s35-cst9";
 /// At least one failing invocation of each command, with its exit code. `DIR` is a directory that
 /// contains `sound.toml` and a file named `there`, and `PORT` is in use. Commands that contact a
 /// member find none.
-const FAILURES: [(&str, i32); 74] = [
+const FAILURES: [(&str, i32); 75] = [
     ("backup DIR/new", 1),
     ("backup DIR/there", 1),
     ("bench --clients 0", 2),
@@ -226,6 +226,7 @@ const FAILURES: [(&str, i32); 74] = [
     ("recover --config DIR/sound.toml --members 1 --wait 1ms", 1),
     ("reload --socket nothing", 1),
     ("rendezvous where k", 1),
+    ("mark-new --config DIR/nothing.toml", 2),
     ("restore DIR/there --config DIR/sound.toml", 1),
     ("restore DIR/there --config DIR/nothing.toml", 2),
     ("serve --config DIR/sound.toml --http 127.0.0.1:PORT", 1),

@@ -19,12 +19,6 @@ pub const MARK: &str = "new-cluster";
 /// The name of a mark that is being moved to another directory.
 pub const MOVING_MARK: &str = "new-cluster.moving";
 
-/// What an operator can do about members that have neither data nor the mark. The lost disk comes
-/// first, because a new cluster would hide that loss.
-pub const NO_DATA_HINT: &str = "if this cluster has run before, mount its disks, or restore a \
-    backup (`holm restore --help`); only if it has never run, run `holm mark-new` for each \
-    member, and start each with --bootstrap-if-empty (`form_if_new` in a program)";
-
 /// Durably writes the mark into `data_dir`, which is created if necessary. Takes no lock, so the
 /// member may be running.
 ///

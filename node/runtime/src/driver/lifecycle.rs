@@ -11,13 +11,13 @@ pub(crate) mod phases;
 pub(crate) mod restoration;
 
 use crate::cluster::members::{IncarnationNumber, StorageKind};
-use crate::config::mark::NO_DATA_HINT;
 use crate::config::stop::Stop;
 use crate::driver::context::Context;
 use crate::driver::context::options::{DriverOptions, StartMode};
 use crate::driver::machine::Machine;
 use crate::driver::peers::negotiation;
 use crate::health::description::ClusterDescription;
+use crate::health::diagnosis::NO_DATA_HINT;
 use crate::messages::control::ControlMessage;
 use crate::storage::known_cluster;
 use crate::storage::member_files::{MemberFiles, Update};

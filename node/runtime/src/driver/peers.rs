@@ -6,7 +6,7 @@ pub(crate) mod link_monitor;
 pub(crate) mod negotiation;
 pub(crate) mod overview_schedule;
 pub(crate) mod overviews;
-pub(crate) mod queries;
+mod queries;
 pub(crate) mod removal_check;
 pub(crate) mod split_detector;
 pub(crate) mod witness;

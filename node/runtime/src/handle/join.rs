@@ -20,7 +20,6 @@ use crate::config::Config;
 use crate::config::environment::Environment;
 use crate::config::mark::MARK;
 use crate::config::time::deadline_after;
-use crate::driver::non_member_identity;
 use crate::handle::writes::tickets::{CreateOutcome, MistypedTicket, Ticket, TicketError, Tickets};
 use crate::handle::{Handle, Node, Untyped};
 use crate::health::error_cause::describe_too_old;
@@ -28,6 +27,7 @@ use crate::messages::join_protocol::{
     Admission, JoinRequest, JoinResponse, OTHER_VERSION, ResponseKey, consumer_id, decode, encode,
 };
 use crate::state::system::records::RESERVATION_PURPOSE;
+use crate::storage::links::non_member_identity;
 use crate::storage::open::{OpenError, durable_state, open_or_create};
 use crate::storage::{joined, mark};
 use holm_raft_core::{Backoff, MemberId, bug};

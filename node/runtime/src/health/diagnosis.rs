@@ -21,6 +21,7 @@ mod writes;
 
 pub use capacity::describe_store;
 pub use certificates::{check_certificate, describe_short_lived};
+pub(crate) use formation::NO_DATA_HINT;
 pub use members::{DUPLICATE_DATA_HINT, describe_duplicate_data};
 pub use problem::{Diagnosis, Problem, ProblemCode, Severity, Verdict};
 pub use survey::{Survey, authority};

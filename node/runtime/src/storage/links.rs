@@ -23,7 +23,7 @@ use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio::time::sleep;
 
-/// The size of the transport's random seed.
+/// The size of the random seed of the transport, or of a single request.
 const SEED_BYTES: usize = 32;
 
 /// A running transport, and the receiver of its incoming events.
@@ -106,7 +106,7 @@ fn transport_timing(config: &Config, env: &Environment) -> transport::Timing {
 }
 
 /// Converts the node's security settings into the transport's.
-pub(crate) fn transport_security(config: &Config) -> transport::Security {
+fn transport_security(config: &Config) -> transport::Security {
     match config.security.clone() {
         Security::Insecure => transport::Security::Insecure,
         Security::Sealed { pair, ring } => transport::Security::Sealed { pair, ring },
@@ -302,5 +302,24 @@ impl DeferredListener {
 impl Accept for DeferredListener {
     fn accept(&mut self) -> BoxFuture<'_, Stream> {
         Box::pin(async { self.wait_until_bound().await.accept().await })
+    }
+}
+
+/// Builds the identity with which a node connects to members that do not know it as a member.
+pub(crate) fn non_member_identity(
+    config: &Config,
+    env: &Environment,
+    me: MemberId,
+) -> transport::Caller {
+    // The handshake needs an unpredictable seed for each request.
+    let mut seed = [0; SEED_BYTES];
+    for part in seed.chunks_mut(size_of::<u64>()) {
+        part.copy_from_slice(&env.entropy.draw().to_le_bytes());
+    }
+    transport::Caller {
+        cluster: config.cluster.clone(),
+        me,
+        security: transport_security(config),
+        seed,
     }
 }

@@ -10,6 +10,7 @@
 //! other members. A member that returns with its old storage is therefore refused. That member must
 //! restart with empty storage and be readmitted ([`Readmit`](crate::members::Change)).
 
+mod other_clusters;
 mod survey;
 
 use super::alarm::Alarm;

@@ -1,18 +1,13 @@
 //! The requests that a member sends as a non-member, to an address with which it has no link.
 
-use crate::config::Config;
-use crate::config::environment::Environment;
 use crate::driver::context::Context;
-use crate::storage::links::transport_security;
-use holm_raft_core::{Backoff, MemberId};
-use holm_transport::{Caller, NonMemberError, NonMemberResponse, Timing, request_as_non_member};
+use crate::storage::links::non_member_identity;
+use holm_raft_core::Backoff;
+use holm_transport::{NonMemberError, NonMemberResponse, Timing, request_as_non_member};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::oneshot::{self, error::TryRecvError};
-
-/// The size of the random seed of a handshake.
-const SEED_BYTES: usize = 32;
 
 /// The queries of one kind. Dropping them cancels those in flight.
 ///
@@ -104,14 +99,4 @@ impl Queries {
     pub(super) const fn is_in_flight(&self) -> bool {
         !self.in_flight.is_empty()
     }
-}
-
-/// Builds the identity with which a node connects to members that do not know it as a member.
-pub(crate) fn non_member_identity(config: &Config, env: &Environment, me: MemberId) -> Caller {
-    // The handshake needs an unpredictable seed for each request.
-    let mut seed = [0; SEED_BYTES];
-    for part in seed.chunks_mut(size_of::<u64>()) {
-        part.copy_from_slice(&env.entropy.draw().to_le_bytes());
-    }
-    Caller { cluster: config.cluster.clone(), me, security: transport_security(config), seed }
 }

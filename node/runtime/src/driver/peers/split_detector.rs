@@ -202,9 +202,10 @@ impl SplitDetector {
             return;
         }
 
-        // The founders may restart with empty storage at any time. If their files lack this member,
-        // they must hear a query while they listen, because refused dials are too rare. A
-        // configuration at index 1 is the founding one, all of whose members they wait for.
+        // The founders may restart empty at any time, with a staged backup or with a `Config` that
+        // needs no mark. If their files lack this member, they must hear a query while they listen,
+        // because refused dials are too rare. A configuration at index 1 is the founding one, all
+        // of whose members they wait for.
         if cx.newest_configuration().0 > Index(1) {
             self.queries.reset();
         }

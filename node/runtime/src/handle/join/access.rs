@@ -5,10 +5,10 @@ use crate::config::Config;
 use crate::config::access::ReportedRules;
 use crate::config::environment::Environment;
 use crate::config::time::deadline_after;
-use crate::driver::non_member_identity;
 use crate::messages::join_protocol::{
     JoinRequest, JoinResponse, OTHER_VERSION, ResponseKey, consumer_id, decode, encode,
 };
+use crate::storage::links::non_member_identity;
 use holm_raft_core::Backoff;
 use holm_transport::KeyPair;
 use std::time::Duration;

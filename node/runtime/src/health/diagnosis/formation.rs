@@ -3,11 +3,16 @@
 
 use super::{Cluster, Problem, ProblemCode, Severity, name_members, recovered_epoch};
 use crate::cluster::member_info::placeholder_incarnation;
-use crate::config::mark::NO_DATA_HINT;
 use crate::health::description::{SPLIT_HINT, describe_split, distinct_clusters};
 use crate::health::status::{Role, Status};
 use holm_raft_core::bug;
 use holm_transport::Epoch;
+
+/// What an operator can do about members that have neither data nor the mark. The lost disk comes
+/// first, because a new cluster would hide that loss.
+pub(crate) const NO_DATA_HINT: &str = "if this cluster has run before, mount its disks, or restore a \
+    backup (`holm restore --help`); only if it has never run, run `holm mark-new` for each \
+    member, and start each with --bootstrap-if-empty (`form_if_new` in a program)";
 
 impl Cluster<'_> {
     /// Reports the separate clusters that members have found, or to which the endpoints belong.

@@ -1,6 +1,6 @@
 //! Checks before a disaster recovery whether the cluster could still elect a leader.
 
-use super::RecoverError;
+use super::{RecoverError, other_clusters};
 use crate::cluster::member_info::epoch_of;
 use crate::config::Config;
 use crate::config::environment::Environment;
@@ -50,6 +50,7 @@ pub(super) async fn find_available_members(
     }
 
     let peers = configured_peers(config, configuration)?;
+    let mut responders = other_clusters::search(config, env, me, epoch_of(configuration), &peers);
     publish_island_addresses(config, env, [configuration]);
     let transport_settings =
         transport_config(config, env, me, epoch_of(configuration), peers).await?;
@@ -92,9 +93,11 @@ pub(super) async fn find_available_members(
     let mismatches = transport.take_epoch_mismatches();
     transport.shutdown().await;
 
-    // A second recovery would put a second cluster beside the first.
-    let stranger = mismatches.into_iter().find(|(_, kind)| *kind == EpochMismatch::OtherCluster);
-    if let Some((node, _)) = stranger.filter(|_| !has_quorum(&reached)) {
+    // A second recovery would put a second cluster beside the first. A member that can't be dialled
+    // shows its cluster when it dials this one.
+    let caller = mismatches.into_iter().find(|(_, kind)| *kind == EpochMismatch::OtherCluster);
+    let other = responders.try_recv().ok().or(caller.map(|(node, _)| node));
+    if let Some(node) = other.filter(|_| !has_quorum(&reached)) {
         return Err(RecoverError::OtherCluster { node: node.0 });
     }
     Ok(available(configuration, &reached))

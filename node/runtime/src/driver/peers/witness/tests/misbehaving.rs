@@ -4,11 +4,11 @@ use super::{MARKER, WITNESS, files, find, has_key, key, open_log, two_sites, wri
 use crate::cluster::member_info::{MemberInfo, epoch_of};
 use crate::cluster::members::{Attempt, Change, LeaderRequest};
 use crate::cluster::topology::Member;
-use crate::driver::non_member_identity;
 use crate::handle::join::{JoinTicket, join};
 use crate::messages::control::{Call, CallNumber, ControlMessage, RepairOffer, RpcResponse};
 use crate::messages::endorsement::{Chain, Credential, Party};
 use crate::messages::join_protocol::{JoinRequest, JoinResponse, OTHER_VERSION, decode, encode};
+use crate::storage::links::non_member_identity;
 use crate::storage::links::{peers_from_file, transport_config};
 use crate::testing::{Cluster, Medium, TIMEOUT, key_pair, wait_for_status, wait_until};
 use crate::{Node, Role};
