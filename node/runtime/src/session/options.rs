@@ -19,8 +19,7 @@ pub struct SessionOptions {
     /// How long a member without contact to a quorum still opens all tokens, from 2 minutes to 400
     /// days. It bounds the time for which such a member accepts a revoked token. Afterwards the
     /// member is *cut off*: until it has contact again, it opens only the tokens that it has issued
-    /// since. With a limit of [`life`](Self::life) or more, no member is ever cut off. Default: 5
-    /// minutes.
+    /// since. With [`Duration::MAX`], no member is ever cut off. Default: 5 minutes.
     pub isolation_limit: Duration,
     /// The interval at which the active key is replaced, from 1 s to 400 days. The cluster uses the
     /// value from the latest call of [`Node::sessions`](crate::Node::sessions). Default: 1 day.
@@ -110,11 +109,13 @@ impl SessionOptions {
             }
         }
 
+        let is_unlimited = self.isolation_limit == Duration::MAX;
+        let isolation_max = if is_unlimited { Duration::MAX } else { DURATION_MAX };
         for (what, is, least, most) in [
             ("the key rotation interval", self.rotation, DURATION_MIN, DURATION_MAX),
             ("the key grace period", self.grace, DURATION_MIN, DURATION_MAX),
             ("the session lifetime", self.life, DURATION_MIN, self.grace),
-            ("the isolation limit", self.isolation_limit, ISOLATION_LIMIT_MIN, DURATION_MAX),
+            ("the isolation limit", self.isolation_limit, ISOLATION_LIMIT_MIN, isolation_max),
         ] {
             if is < least || is > most {
                 return Err(SessionError::Time { what, is, least, most });

@@ -25,6 +25,7 @@ use serde::Serialize;
 use std::fmt;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 use zeroize::Zeroizing;
 
 /// User sessions that clients store as sealed (encrypted and authenticated) tokens. Any member can
@@ -136,8 +137,8 @@ impl SessionShared {
 
     /// Whether this member has had no contact for longer than the isolation limit.
     pub(super) fn is_cut_off(&self) -> bool {
-        let SessionOptions { isolation_limit, life, .. } = self.options;
-        isolation_limit < life && self.system.is_cut_off(isolation_limit)
+        let limit = self.options.isolation_limit;
+        limit < Duration::MAX && self.system.is_cut_off(limit)
     }
 
     /// Whether this member must refuse a token until it has contact again.

@@ -70,7 +70,7 @@ async fn unconfirmed_revocation_blocks_only_its_subject() {
 #[tokio::test(start_paused = true)]
 async fn tokens_expire_in_isolation_across_restarts() {
     let mut cluster = unstarted().started().await;
-    let options = || SessionOptions::new("app").with_isolation_limit(12 * HOUR);
+    let options = || SessionOptions::new("app").with_isolation_limit(Duration::MAX);
     let mut tokens = vec![seal(&sessions(&cluster[1]).await, "ada")];
     sleep(2 * SECOND).await;
 
@@ -106,6 +106,7 @@ async fn expired_tokens_stay_refused_when_log_time_goes_back() {
     cluster[2].read(|_| ()).await.unwrap();
     let fresh = seal(&sessions(&cluster[2]).await, "eve");
     cluster[1].propose(Command::Add { name: "sum".into(), by: 1 }).await.unwrap();
+    cluster[1].handle.catch_up().await.unwrap();
     let opened = |sessions| [&old, &recent, &fresh].map(|token| opens(sessions, token));
     assert_eq!(opened(&before), [false, false, true]);
 

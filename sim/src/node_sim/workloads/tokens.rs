@@ -86,7 +86,7 @@ pub(crate) fn options() -> SessionOptions {
 
     SessionOptions {
         life: LIFE,
-        isolation_limit: LIFE,
+        isolation_limit: Duration::MAX,
         rotation: Duration::from_secs(2),
         grace: LIFE * 2,
         ..SessionOptions::new("visit")

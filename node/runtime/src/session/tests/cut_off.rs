@@ -54,6 +54,21 @@ async fn cut_off_member_opens_only_later_logins() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn limit_holds_for_sessions_that_are_shorter() {
+    let cluster = start(3).await;
+    let member =
+        cluster[1].sessions(SessionOptions::new("app").with_life(3 * MINUTE)).await.unwrap();
+    let mut token = seal(&member, "ada");
+    cluster.isolate(1);
+
+    for is_opened in [true, true, false] {
+        cluster.clock(1).advance(2 * MINUTE);
+        assert_eq!(opens(&member, &token), is_opened);
+        token = seal(&member, "ada");
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn cut_off_members_refuse_each_others_logins() {
     let cluster = start(3).await;
     let members = [sessions(&cluster[1]).await, sessions(&cluster[2]).await];
@@ -134,14 +149,15 @@ async fn idle_cluster_is_never_cut_off() {
 
 #[tokio::test(start_paused = true)]
 async fn learner_with_slow_heartbeats_is_never_cut_off() {
-    let cluster = Cluster::<Store>::new(1).configure(|config| {
+    let mut cluster = Cluster::<Store>::new(1).configure(|config| {
         config.tick = SECOND / 2;
-        config.heartbeat_ticks = 40;
-        config.election_ticks = 120;
-        config.request_timeout = MINUTE;
+        config.heartbeat_ticks = 240;
+        config.election_ticks = 480;
+        config.request_timeout = 10 * MINUTE;
         config.session_secrets = Some(key_ring());
     });
-    let mut cluster = cluster.started().await;
+    let mut status = cluster.open(1).await.status();
+    status.wait_for(|status| status.leader.is_some()).await.unwrap();
     let new = cluster.open_new(2, Medium::Simulated).await;
     cluster[1]
         .change_members(Change::Add { new, votes: Promotion::WhenPromoted }, None)
@@ -150,7 +166,7 @@ async fn learner_with_slow_heartbeats_is_never_cut_off() {
 
     let token = seal(&sessions(&cluster[1]).await, "ada");
     let learner = sessions(&cluster[2]).await;
-    wait_until(async || opens(&learner, &token)).await;
+    learner.opener().open::<()>(&token).await.unwrap();
     for round in 0..100 {
         sleep(7 * SECOND).await;
         assert!(opens(&learner, &token), "round {round}");
