@@ -1,7 +1,6 @@
 //! [`Token`], with which a client of the HTTP API authenticates, and the hash that members store.
 
 use crate::config::environment::fill_random;
-use base16ct::lower as hex;
 use holm_state::digest;
 use serde::{Deserialize, Serialize};
 use std::fmt;
@@ -14,6 +13,8 @@ const TOKEN_PREFIX: &str = "holm-token-";
 const HASH_PREFIX: &str = "holm-hash-";
 /// The length of a token's random part, in bytes.
 const TOKEN_BYTES: usize = 32;
+/// The number of digits after either prefix.
+const HEX_DIGITS: usize = 64;
 
 /// A client's bearer token: `holm-token-` followed by 64 random hexadecimal digits. The text is
 /// zeroed when the token is dropped.
@@ -35,8 +36,11 @@ impl Token {
         let mut random = Zeroizing::new([0; TOKEN_BYTES]);
         fill_random(&mut random[..])?;
 
-        let digits = Zeroizing::new(hex::encode_string(&random[..]));
-        Ok(Self(Zeroizing::new([TOKEN_PREFIX, &digits].concat())))
+        // With the exact capacity, no reallocation leaves a copy behind.
+        let mut text = Zeroizing::new(String::with_capacity(TOKEN_PREFIX.len() + HEX_DIGITS));
+        text.push_str(TOKEN_PREFIX);
+        write_hex(&mut *text, &random).expect("writing to a String can't fail");
+        Ok(Self(text))
     }
 
     /// Returns the token's text. Send the text only to members, and store it in a file that no
@@ -100,18 +104,44 @@ impl FromStr for TokenHash {
 
 impl fmt::Display for TokenHash {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{HASH_PREFIX}{}", hex::encode_string(&self.0))
+        f.write_str(HASH_PREFIX)?;
+        write_hex(f, &self.0)
     }
+}
+
+fn write_hex(output: &mut impl fmt::Write, bytes: &[u8; 32]) -> fmt::Result {
+    bytes.iter().try_for_each(|byte| write!(output, "{byte:02x}"))
 }
 
 /// Decodes exactly 64 lowercase hexadecimal digits.
 fn decode_hex(text: &str) -> Option<[u8; 32]> {
-    hex::decode(text, &mut [0; 32]).ok()?.try_into().ok()
+    // `from_str_radix` would also accept upper case and a sign.
+    let is_digit = |byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f');
+    if text.len() != HEX_DIGITS || !text.bytes().all(is_digit) {
+        return None;
+    }
+
+    let mut bytes = [0; 32];
+    for (index, byte) in bytes.iter_mut().enumerate() {
+        *byte = u8::from_str_radix(&text[2 * index..][..2], 16).ok()?;
+    }
+    Some(bytes)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn hash_is_blake2b_in_lowercase_digits() {
+        let digits = "0e5751c026e543b2e8ab2eb06099daa1d1e5df47778f7787faab45cdf12fe3a8";
+        assert_eq!(TokenHash::from_token(b"").to_string(), format!("holm-hash-{digits}"));
+
+        for invalid in [digits.to_uppercase(), digits.replacen('0', "+", 1), format!("{digits}00")]
+        {
+            assert_eq!(decode_hex(&invalid), None, "{invalid}");
+        }
+    }
 
     #[test]
     fn token_and_hash_round_trip_and_differ() {
