@@ -305,7 +305,7 @@ impl Settings {
         http: &HttpOverrides,
     ) -> Result<Self, FileError> {
         let mut settings: Self =
-            toml::from_str(text).map_err(|error| FileError::toml(text, &error))?;
+            toml::from_str(text).map_err(|error| syntax_error(text, &error))?;
 
         if settings.storage.is_some() && settings.data_dir.is_some() {
             let problem = "contradicts storage = \"memory\", which keeps nothing on disk";
@@ -377,4 +377,19 @@ fn check_range<T: PartialOrd + Display>(
         }
         _ => Ok(()),
     }
+}
+
+/// Converts an error of the parser. A generated file ends with `[[tokens]]`, so a setting that is
+/// appended to it becomes an unknown field of the last token, and gets a hint.
+fn syntax_error(text: &str, error: &toml::de::Error) -> FileError {
+    let error = FileError::toml(text, error);
+
+    let earlier_lines = text.lines().take(error.line.unwrap_or(0).saturating_sub(1));
+    let table = earlier_lines.map(str::trim).filter(|line| line.starts_with('[')).last();
+    let is_in_token = table.is_some_and(|header| header.starts_with("[[tokens]]"));
+    let is_setting = FLAGS.iter().chain(FILE_ONLY).any(|name| *name == error.key);
+    if is_in_token && is_setting {
+        return FileError { hint: "move it above the first [[tokens]]".into(), ..error };
+    }
+    error
 }

@@ -128,7 +128,9 @@ fn edited_directory_loads_or_reports_cause() {
     assert!(text("../topology.toml").contains(&pair.public().to_string()));
 
     let refused = |extra_line: &str| {
-        let before = change("holm.toml", &|text| format!("{text}{extra_line}\n"));
+        let insert =
+            |text: &str| text.replace("\n[[tokens]]", &format!("\n{extra_line}\n[[tokens]]"));
+        let before = change("holm.toml", &insert);
         let error = Config::from_dir(&member_directory).unwrap_err().to_string();
         std::fs::write(member_directory.join("holm.toml"), before).unwrap();
         error
@@ -142,6 +144,11 @@ fn edited_directory_loads_or_reports_cause() {
     }
     assert!(refused("storage = \"memory\"").contains("data_dir: contradicts storage"));
     assert!(refused("insecure = true").contains("secrets: contradicts insecure"));
+
+    change("holm.toml", &|text| format!("{text}heartbeat_ms = 20\n"));
+    let appended = Config::from_dir(&member_directory).unwrap_err();
+    assert_eq!(appended.hint, "move it above the first [[tokens]]");
+
     let none = Config::from_dir(Path::new("/nowhere")).unwrap_err().to_string();
     assert!(none.starts_with("/nowhere/holm.toml: cannot be read"), "{none}");
 }
