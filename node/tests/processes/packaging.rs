@@ -369,6 +369,9 @@ fn member_under_unit_mounts_has_store_limit() {
     };
     let probe = unshare().arg("true").output();
     assert!(probe.as_ref().is_ok_and(|it| it.status.success()), "NOT RUN: no mounts: {probe:?}");
+
+    // The member can't take the mark out of its read-only directory, and `holm install` has not.
+    unit.holm(1, "mark-new --config node1/holm.toml").ok();
     let _member = unshare().args(unit.holm(1, &unit.serve).get_args()).background();
     unit.cluster.add(1, 1);
     let limit = || unit.cluster.json(1, &request("GET /v1/status"))["store"]["limit_bytes"].take();
