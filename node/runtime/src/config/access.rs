@@ -50,7 +50,8 @@ impl AccessRules {
 pub struct ReportedRules {
     /// The responding member's rules.
     pub rules: AccessRules,
-    /// If `rules` has no authentication, the disconnected data members, which may have it.
+    /// If `rules` has no authentication, the disconnected data members, which may have it. The
+    /// field is part of the join protocol, and only `holm join` of 0.1.6 reads it.
     pub unchecked: Vec<u64>,
 }
 
