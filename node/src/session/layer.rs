@@ -2,7 +2,7 @@
 //! and passes a [`Session`] to the handler. The layer sends a new cookie if the handler changed the
 //! session, or if the cookie's key has been replaced.
 
-use super::{Opened, Opener, Refused, SealError, Sealer, Sessions};
+use super::{Opened, Opener, SealError, Sealer, Sessions};
 use axum::extract::FromRequestParts;
 use axum::http::header::{CACHE_CONTROL, COOKIE, SET_COOKIE};
 use axum::http::request::Parts;
@@ -37,9 +37,8 @@ impl<T: Serialize + DeserializeOwned + Clone + Send + Sync + 'static> SessionDat
 /// the token's key has been replaced, which does not extend the lifetime. Such a response has
 /// `Cache-Control: private`, so that shared caches do not store it.
 ///
-/// If the member can't decide whether a cookie is valid, because it is cut off, the handler sees no
-/// session. The cookie may open again after contact, so only [`Session::set_for`] and
-/// [`Session::clear`] replace it.
+/// If the member is cut off, the handler sees no session for a cookie from before. That cookie
+/// opens again after contact, unless the handler has changed the session meanwhile.
 pub struct SessionLayer<S: StateMachine, T> {
     sessions: Sessions<S>,
     state_type: PhantomData<fn() -> T>,
@@ -130,8 +129,8 @@ where
             let token =
                 headers.find_map(|header| cookie.find(header.as_bytes())).map(str::to_owned);
             let opened = match token {
-                Some(token) => opener.open_if_decidable::<T>(&token).await,
-                None => Err(Refused),
+                Some(token) => opener.open::<T>(&token).await.ok(),
+                None => None,
             };
 
             let session = Session::new(sealer, opened);
@@ -195,8 +194,6 @@ struct SessionState<T> {
 /// The change to the client's cookie that the response has to make.
 enum CookieChange {
     Unchanged,
-    /// Keep a cookie that may open again after contact, even if the handler sets a state.
-    Preserve,
     /// Seal the unchanged session with the active key.
     Reseal,
     Set(String),
@@ -207,12 +204,15 @@ impl<T: SessionData> Session<T> {
     /// Creates the session of a request from the client's decrypted token, if any. If the token's
     /// key has been replaced, schedules a reseal: the response will carry the same session,
     /// encrypted with the active key.
-    fn new(sealer: Sealer, opened: Result<Option<Opened<T>>, Refused>) -> Self {
-        let empty = |change| SessionState { state: None, subject: None, origin: None, change };
+    fn new(sealer: Sealer, opened: Option<Opened<T>>) -> Self {
         let inner = match opened {
-            Err(Refused) => empty(CookieChange::Unchanged),
-            Ok(None) => empty(CookieChange::Preserve),
-            Ok(Some(opened)) => {
+            None => SessionState {
+                state: None,
+                subject: None,
+                origin: None,
+                change: CookieChange::Unchanged,
+            },
+            Some(opened) => {
                 let needs_reseal = opened.needs_reseal();
                 let change =
                     if needs_reseal { CookieChange::Reseal } else { CookieChange::Unchanged };
@@ -234,18 +234,11 @@ impl<T: SessionData> Session<T> {
     /// user). If that subject's sessions are revoked before the response is sent, this call has no
     /// effect.
     ///
-    /// If the client has a cookie that this member can't open because it is cut off, the state
-    /// lasts only for this request. Call [`clear`](Self::clear) first to replace that cookie.
-    ///
     /// # Errors
     /// If the state cannot be sealed. The session is then unchanged.
     pub fn set(&self, state: T) -> Result<(), SealError> {
         let (subject, origin) = {
-            let mut inner = self.lock();
-            if matches!(inner.change, CookieChange::Preserve) {
-                inner.state = Some(state);
-                return Ok(());
-            }
+            let inner = self.lock();
             (inner.subject, inner.origin)
         };
         self.set_with(subject, origin, state)
@@ -300,7 +293,7 @@ impl<T: SessionData> Session<T> {
         }
 
         let text = match &inner.change {
-            CookieChange::Unchanged | CookieChange::Preserve => return None,
+            CookieChange::Unchanged => return None,
             CookieChange::Set(token) => shared.cookie.set(token, shared.lifetime_s()),
             CookieChange::Clear => shared.cookie.clear(),
             // Encrypt the unchanged session with the active key. Reusing the token's metadata keeps

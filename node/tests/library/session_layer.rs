@@ -135,7 +135,7 @@ async fn foreign_cookie_does_not_hide_the_session() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn cut_off_member_keeps_the_cookie_until_a_login() {
+async fn cut_off_member_serves_only_new_logins() {
     let cluster = Cluster::<Store>::new(3).encrypted().started().await;
     let mut app = serve(cluster[1].clone()).await;
     let cookie = app.cookie("/login", "").await.unwrap();
@@ -153,7 +153,7 @@ async fn cut_off_member_keeps_the_cookie_until_a_login() {
     assert_eq!(app.cookie("/slow-change", &cookie).await, None);
 
     assert_eq!(app.state(&cookie).await, None);
-    assert_eq!(app.cookie("/change", &cookie).await, None);
+    assert!(app.cookie("/change", &cookie).await.is_some(), "a login without a subject works");
     let login = app.cookie("/login", &cookie).await.unwrap();
     let changed = app.cookie("/change", &login).await.unwrap();
     assert_eq!(app.state(&changed).await, Some(2));
