@@ -60,7 +60,9 @@ pub(super) fn assert_rejected(member: &Member, flags: &str, reason: &str) {
     };
 
     // An attempt that times out has an unknown outcome, but none may succeed.
-    let outcome = poll(attempt, |outcome| outcome.code == 0 || outcome.stderr.contains(reason));
+    let outcome = poll(attempt, |outcome| {
+        outcome.code == 0 || (outcome.code != 6 && outcome.stderr.contains(reason))
+    });
     assert_eq!((outcome.code, outcome.stdout.as_str()), (1, ""), "{outcome:?}");
 }
 
