@@ -22,7 +22,7 @@ x-member: &member
   ulimits:
     nofile: 65536
 
-# At its first start, a member moves the mark of a new cluster from nodeN/data to its volume.
+# At its first start, a member moves the mark of a new cluster from nodeN/mark to its volume.
 services:
   holm-1:
     <<: *member
@@ -31,7 +31,7 @@ services:
       - &topology ./harbour/topology.toml:/etc/holm/topology.toml:ro
       - &ca ./harbour/client/ca.pem:/etc/holm/ca.pem:ro
       - ./harbour/node1:/etc/holm/node:ro
-      - ./harbour/node1/data:/etc/holm/node/data
+      - ./harbour/node1/mark:/etc/holm/node/mark
       - data-1:/var/lib/holm
   holm-2:
     <<: *member
@@ -40,7 +40,7 @@ services:
       - *topology
       - *ca
       - ./harbour/node2:/etc/holm/node:ro
-      - ./harbour/node2/data:/etc/holm/node/data
+      - ./harbour/node2/mark:/etc/holm/node/mark
       - data-2:/var/lib/holm
   holm-3:
     <<: *member
@@ -49,7 +49,7 @@ services:
       - *topology
       - *ca
       - ./harbour/node3:/etc/holm/node:ro
-      - ./harbour/node3/data:/etc/holm/node/data
+      - ./harbour/node3/mark:/etc/holm/node/mark
       - data-3:/var/lib/holm
 
 volumes:

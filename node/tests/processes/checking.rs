@@ -60,7 +60,6 @@ fn check_reports_status_without_changes() {
 #[test]
 fn check_creates_no_directory() {
     let cluster = TestCluster::new(1, "");
-    fs::remove_dir_all(cluster.data_of(1)).unwrap();
     assert_contains(&cluster.holm(1, CHECK).arg("--bootstrap").ok(), "no log yet");
     assert!(!cluster.data_of(1).exists());
 }

@@ -119,5 +119,5 @@ fn mark_new_leaves_no_second_mark() {
     cluster.holm(1, "mark-new --config node1/holm.toml --data-dir volume").ok();
 
     assert!(cluster.path("volume/new-cluster").exists());
-    assert_eq!(fs::read_dir(cluster.data_of(1)).unwrap().count(), 0);
+    assert!(!cluster.path("node1/mark").exists());
 }

@@ -55,7 +55,6 @@ fn on_file_system(unshare_flags: &str, mount: &str, test: fn(TestCluster, &Path)
     if let Some(mount_point) = std::env::var_os(MOUNT_POINT) {
         let (cluster, data) = (TestCluster::new(1, ""), Path::new(&mount_point).join("data"));
         fs::create_dir(&data).unwrap();
-        std::fs::remove_dir_all(cluster.data_of(1)).unwrap();
         symlink(data, cluster.data_of(1)).unwrap();
         return test(cluster.bootstrap(), mount_point.as_ref());
     }

@@ -61,8 +61,8 @@ fn init_writes_valid_private_files() {
     expected.extend(["new/client/admin.token", "new/client/env.sh"].map(|it| (it.into(), 0o600)));
     for id in 1..=3 {
         expected.insert((format!("new/node{id}").into(), 0o700));
-        expected.insert((format!("new/node{id}/data").into(), 0o700));
-        for file in ["admin.token", "data/new-cluster", "holm.toml", "member.key", "secrets"] {
+        expected.insert((format!("new/node{id}/mark").into(), 0o700));
+        for file in ["admin.token", "mark/new-cluster", "holm.toml", "member.key", "secrets"] {
             expected.insert((format!("new/node{id}/{file}").into(), 0o600));
         }
     }

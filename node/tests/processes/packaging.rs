@@ -152,7 +152,7 @@ fn stateful_set_survives_rolling_restart() {
 
     // A secret has no subdirectories, so the pods lack the marks of `holm init`.
     for id in 1..=3 {
-        fs::remove_dir_all(pods.cluster.data_of(id)).unwrap();
+        fs::remove_dir_all(pods.cluster.path(&format!("node{id}/mark"))).unwrap();
     }
     let mark = |id| {
         pods.cluster.wait_for_log(id, "is not marked as new");

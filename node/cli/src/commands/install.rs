@@ -39,7 +39,7 @@ Examples:
 The command copies a stopped member's directory, as `holm init` and `holm join` write it:
   * The regular files go to /etc/holm/node1, and ../topology.toml goes to /etc/holm.
   * The regular files in `data` go to /var/lib/holm/node1, which becomes the data_dir.
-  * The mark of a new cluster moves from `data` to the data_dir. The command never creates one.
+  * The mark of a new cluster moves from `mark` to the data_dir. The command never creates one.
   * What an absolute path names stays where it is, and keeps its owner. Allow such a data_dir with
     ReadWritePaths= in `systemctl edit holm@node1`.
 

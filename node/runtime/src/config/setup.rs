@@ -144,7 +144,7 @@ impl Setup {
             write_private_file(&member_path.join(KEY), &key_text(&comment, pair))?;
 
             if !member.is_witness() {
-                mark::write(&member_path.join(DATA))?;
+                mark::write(&member_path.join(mark::MARK_DIRECTORY))?;
             }
             sync_directory(&member_path)?;
         }
@@ -411,7 +411,7 @@ impl Config {
     /// run a member on another machine, copy its subdirectory and `topology.toml` there, side by
     /// side.
     ///
-    /// Each subdirectory also has the mark `data/new-cluster`, which lets the member
+    /// Each subdirectory also has the mark `mark/new-cluster`, which lets the member
     /// [form the cluster](crate::NodeBuilder::form_if_new) once. Another call changes nothing in
     /// an existing directory, so it can't renew that mark.
     ///

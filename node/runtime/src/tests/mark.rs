@@ -176,7 +176,8 @@ async fn mark_of_init_moves_to_the_storage_once() {
         let member = root.path().join("node1");
         let init = || Config::init(root.path(), "local", Topology::from_addresses(["hub.test"]));
         init().unwrap();
-        fs::rename(member.join("data").join(MARK), member.join("data").join(name)).unwrap();
+        assert!(!member.join("data").exists(), "a volume would hide a mark in `data`");
+        fs::rename(member.join("mark").join(MARK), member.join("mark").join(name)).unwrap();
 
         let mut machines = Cluster::<Counter>::new(1);
         for forms in [true, false] {

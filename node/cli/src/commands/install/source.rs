@@ -5,6 +5,7 @@ use super::disk;
 use super::user::{Access, User};
 use crate::commands::Failure;
 use crate::commands::data_dir::{RETIRED_CONFIG, read_settings};
+use holm_runtime::config::mark::MARK_DIRECTORY;
 use holm_runtime::config::setup::{CONFIG, DATA, parent_directory};
 use holm_server::file;
 use std::fs;
@@ -169,7 +170,9 @@ impl<'a> Source<'a> {
         for original in disk::list(source)? {
             let name = original.file_name().unwrap_or_default();
             let is_socket = original.metadata().is_ok_and(|it| it.file_type().is_socket());
-            if !is_socket && ![CONFIG, RETIRED_CONFIG, DATA].iter().any(|it| name == *it) {
+            let is_special =
+                [CONFIG, RETIRED_CONFIG, DATA, MARK_DIRECTORY].iter().any(|it| name == *it);
+            if !is_socket && !is_special {
                 copies.push((original.clone(), target.join(name)));
             }
         }
