@@ -99,11 +99,13 @@ pub(super) fn create_directory(
 /// # Errors
 /// If the directory is missing, or the disk fails. A file system without this call is no error.
 pub fn sync_directory(path: &Path) -> io::Result<()> {
-    match DirectoryHandle::open(path) {
-        Ok(directory) => directory.sync(),
-        // A directory that is writable but not readable cannot be synced.
+    match DirectoryHandle::open(path).and_then(|directory| directory.sync()) {
+        // The right to add a file need not include the right to open its directory.
         Err(error) if error.kind() == io::ErrorKind::PermissionDenied => Ok(()),
-        Err(error) => Err(error),
+        // A network share on Windows may lack the call.
+        #[cfg(windows)]
+        Err(error) if super::system::is_unsupported(&error) => Ok(()),
+        result => result,
     }
 }
 

@@ -15,7 +15,9 @@ use std::io;
 #[cfg(unix)]
 pub(super) use unix::{DirectoryHandle, FileExt, file_status, is_out_of_descriptors, sync_data};
 #[cfg(windows)]
-pub(super) use windows::{DirectoryHandle, FileExt, file_status, is_out_of_descriptors, sync_data};
+pub(super) use windows::{
+    DirectoryHandle, FileExt, file_status, is_out_of_descriptors, is_unsupported, sync_data,
+};
 
 /// Whether opening a file may, or must, create it.
 #[derive(Clone, Copy, PartialEq, Eq)]
