@@ -1,6 +1,7 @@
 //! `holm compact`: compacts the members' logs, and reports the disk space that was freed.
 
 use super::client::{WHOLE_STATE_TIMEOUT, post_whole_state};
+use super::exit::record_write;
 use super::{ClientArgs, Failure, Output, print_output};
 use bytesize::ByteSize;
 use clap::Args;
@@ -17,8 +18,8 @@ Members also compact by themselves as their logs grow. Afterwards, `holm backup 
 earlier state.
 
 Each member takes two snapshots, so that it keeps a fallback. The log keeps only its newest
-segments, and what a snapshot transfer in progress needs. The command exits with 1 if a member is
-down or there is no quorum. A member that was down later catches up from a snapshot.";
+segments, and what a snapshot transfer in progress needs. The command fails if a member is down or
+there is no quorum. A member that was down later catches up from a snapshot.";
 
 #[derive(Args)]
 #[command(mut_arg("timeout", |timeout| timeout.default_value(WHOLE_STATE_TIMEOUT)))]
@@ -53,6 +54,10 @@ pub(super) async fn run(args: CompactArgs) -> Result<(), Failure> {
     let query = args.node.map(|node| format!("?node={node}")).unwrap_or_default();
     let results: Results =
         post_whole_state(&args.client_args, &format!("/v1/snapshot{query}")).await?;
+    if results.members.iter().any(|member| member.snapshot.is_some()) {
+        record_write();
+    }
+
     print_output(args.output, &results, || results.members.iter().map(describe).collect())?;
 
     let is_incomplete =
