@@ -53,14 +53,22 @@ fn find_missing(sent: &Value, kept: &Value) -> Option<String> {
     match sent {
         Value::Object(fields) => fields.iter().find_map(|(name, field)| match kept.get(name) {
             Some(kept) => Some(format!("{name}.{}", find_missing(field, kept)?)),
-            // A type may omit an option without a value.
-            None if field.is_null() => None,
+            // A type may omit an empty option or collection.
+            None if is_empty(field) => None,
             None => Some(name.clone()),
         }),
         Value::Array(elements) => elements.iter().enumerate().find_map(|(index, element)| {
             Some(format!("{index}.{}", find_missing(element, &kept[index])?))
         }),
         _ => None,
+    }
+}
+
+fn is_empty(value: &Value) -> bool {
+    match value {
+        Value::Array(elements) => elements.is_empty(),
+        Value::Object(fields) => fields.is_empty(),
+        other => other.is_null(),
     }
 }
 
@@ -80,6 +88,8 @@ mod tests {
     struct Limit {
         #[serde(skip_serializing_if = "Option::is_none")]
         max: Option<u64>,
+        #[serde(default, skip_serializing_if = "Vec::is_empty")]
+        tags: Vec<u8>,
     }
 
     #[derive(Serialize, Deserialize)]
@@ -127,7 +137,7 @@ mod tests {
             (r#"{"Batch":{"sets":[] EXTRA}}"#, "typo"),
             (r#"{"Batch":{"sets":[null,{"expect":1 EXTRA}]}}"#, "sets.1.typo"),
             (r#"{"Named":{"a":{"expect":null EXTRA}}}"#, "a.typo"),
-            (r#"{"Flat":{"max":null EXTRA}}"#, "Flat.typo"),
+            (r#"{"Flat":{"max":null,"tags":[] EXTRA}}"#, "Flat.typo"),
             (r#"{"Tagged":[{"type":"All" EXTRA}]}"#, "Tagged.0.typo"),
             (r#"{"Tagged":[{"type":"First","max":1 EXTRA}]}"#, "Tagged.0.typo"),
             (r#"{"Adjacent":{"with":{"max":1 EXTRA},"type":"First"}}"#, "Adjacent.with.typo"),
