@@ -9,6 +9,7 @@ mod completions;
 mod courier;
 mod data_dir;
 mod exit;
+mod fence;
 mod init;
 mod input;
 mod inspect;

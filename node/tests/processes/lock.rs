@@ -41,6 +41,35 @@ fn lock_broken_before_command_ends_is_lost() {
 }
 
 #[test]
+fn holder_of_lost_lock_writes_no_key() {
+    let cluster = TestCluster::start(1, "");
+    let script = r#"
+        "$0" kv put k first --idempotency-key once
+        cat
+        for write in 'put k late' 'renew k --ttl 1s' 'delete k' 'delete --all'; do
+            "$0" kv $write 2>&1
+        done
+        echo '{"delete": ["k"]}' | "$0" kv apply - 2>&1
+        echo '{"key": "k", "text": "late"}' | "$0" kv import 2>&1
+        echo '{"key": "new", "text": "late"}' | "$0" kv import --keep-existing 2>&1
+    "#;
+    let mut command = lock(&cluster, "a --ttl 1h", script);
+    let mut holder = command.arg(PROGRAM).stdin(Stdio::piped()).stderr(Stdio::null()).background();
+    let mut lines = holder.lines();
+    let revision = lines.next().unwrap();
+
+    break_lock(&cluster);
+    drop(holder.0.stdin.take());
+    let output = lines.collect::<Vec<_>>().join("\n");
+    assert_eq!(output.matches("the lock `a` is lost").count(), 7, "{output}");
+    assert_eq!(cluster.holm(1, "kv get k").ok(), "first");
+
+    // A retry is recognized under the next holder's token.
+    let mut retry = lock(&cluster, "a", r#""$0" kv put k first --idempotency-key once"#);
+    assert_eq!(retry.arg(PROGRAM).ok().trim(), revision);
+}
+
+#[test]
 fn lock_forwards_signals_and_exit_codes() {
     let cluster = TestCluster::start(1, "");
     // Each command also shows that the previous one has released the lock.

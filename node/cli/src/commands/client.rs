@@ -142,7 +142,11 @@ pub(super) async fn send_request(
     client_args: &ClientArgs,
     request: &ClientRequest,
 ) -> Result<ClientResponse, Failure> {
-    let response = client_args.send(request).await?;
+    check_outcome(client_args.send(request).await?)
+}
+
+/// Like [`check_status`], but gives a definite no its exit code.
+pub(super) fn check_outcome(response: ClientResponse) -> Result<ClientResponse, Failure> {
     if outcome::is_no(&response) {
         return check_status(response).map_err(Failure::no);
     }

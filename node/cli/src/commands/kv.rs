@@ -8,7 +8,8 @@ mod listing;
 mod scan;
 mod watch;
 
-use super::client::{NOT_HOLM_ERROR, consistency_query, send_request};
+use super::client::{NOT_HOLM_ERROR, check_outcome, consistency_query, send_request};
+use super::fence::Fence;
 use super::input::{name_of, read_limited};
 use super::{ClientArgs, Consistency, Failure, Output, print, print_error, print_raw};
 use crate::client::{ClientRequest, ClientResponse, percent_encode};
@@ -209,8 +210,10 @@ pub(super) async fn run(
     courier: Option<&str>,
     action: &KvAction,
 ) -> Result<(), Failure> {
-    let send =
-        |request| async move { send_request(client_args, &with_courier(courier, request)).await };
+    // A remote cluster applies a write much later, and does not know this cluster's locks.
+    let fence =
+        if courier.is_some() { Fence::default() } else { Fence::from_env(client_args.endpoints()) };
+    let send = |request| send_write(client_args, &fence, with_courier(courier, request));
 
     check_arguments(courier, action)?;
     match action {
@@ -251,7 +254,8 @@ pub(super) async fn run(
         }
         KvAction::Get { key, revision, consistency, .. } => {
             let path = format!("/v1/kv/{}{}", percent_encode(key), consistency_query(*consistency));
-            let response = send(ClientRequest::get(path)).await?;
+            let request = with_courier(courier, ClientRequest::get(path));
+            let response = send_request(client_args, &request).await?;
             if *revision { print_revision(&response) } else { print_raw(&response.body) }
         }
         KvAction::List { prefix, keys_only, output, consistency } => {
@@ -265,9 +269,20 @@ pub(super) async fn run(
         }
         KvAction::Import { file, keep_existing } => {
             let existing = if *keep_existing { Existing::Keep } else { Existing::Overwrite };
-            import::import(client_args, file, existing).await
+            import::import(client_args, &fence, file, existing).await
         }
     }
+}
+
+/// Sends a write that depends on `fence`. Converts an error status into a failure.
+async fn send_write(
+    client_args: &ClientArgs,
+    fence: &Fence,
+    request: ClientRequest,
+) -> Result<ClientResponse, Failure> {
+    let response = client_args.send(&fence.apply(request)).await?;
+    fence.check(&response)?;
+    check_outcome(response)
 }
 
 /// Refuses an empty key or prefix, and the actions that can't work through a `courier`.
@@ -303,7 +318,7 @@ fn with_courier(courier: Option<&str>, request: ClientRequest) -> ClientRequest 
 }
 
 /// Adds a query parameter to the request if `value` is given.
-fn with_param(request: ClientRequest, name: &str, value: Option<&str>) -> ClientRequest {
+pub(super) fn with_param(request: ClientRequest, name: &str, value: Option<&str>) -> ClientRequest {
     let Some(value) = value else { return request };
     let separator = if request.path.contains('?') { '&' } else { '?' };
     let path = format!("{}{separator}{name}={}", request.path, percent_encode(value));

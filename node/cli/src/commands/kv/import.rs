@@ -1,10 +1,11 @@
 //! `holm kv import`: validates a whole export, then writes its keys in batches.
 
 use super::export_file::Reader;
-use super::write_request;
+use super::{send_write, write_request};
 use crate::client::ClientRequest;
-use crate::commands::client::{NOT_HOLM_ERROR, check_status, send_request};
+use crate::commands::client::{NOT_HOLM_ERROR, check_status};
 use crate::commands::courier::pluralize;
+use crate::commands::fence::Fence;
 use crate::commands::input::Input;
 use crate::commands::{ClientArgs, Failure, print};
 use axum::http::Method;
@@ -33,6 +34,7 @@ pub(super) enum Existing {
 /// Imports the file at `path`, or standard input if `path` is `-`.
 pub(super) async fn import(
     client_args: &ClientArgs,
+    fence: &Fence,
     path: &Path,
     existing: Existing,
 ) -> Result<(), Failure> {
@@ -43,6 +45,7 @@ pub(super) async fn import(
 
     let mut importer = Importer {
         client_args,
+        fence,
         existing,
         batch: BTreeMap::new(),
         bytes: 0,
@@ -129,6 +132,7 @@ impl Read for Tee<'_> {
 /// applied twice.
 struct Importer<'a> {
     client_args: &'a ClientArgs,
+    fence: &'a Fence,
     existing: Existing,
     /// The latest unsent record of each key.
     batch: BTreeMap<String, Option<Put>>,
@@ -237,12 +241,13 @@ impl Importer<'_> {
     /// Sends a write. Returns the conflict if an existing key has prevented it.
     async fn send(&self, request: ClientRequest) -> Result<Option<Conflict>, Failure> {
         if self.existing == Existing::Overwrite {
-            send_request(self.client_args, &request).await?;
+            send_write(self.client_args, self.fence, request).await?;
             return Ok(None);
         }
 
         // With idempotency keys, the conflicts of a large import would fill the retry cache.
-        let response = self.client_args.send_idempotent(request).await?;
+        let response = self.client_args.send_idempotent(self.fence.apply(request)).await?;
+        self.fence.check(&response)?;
         if response.problem().is_some_and(|problem| problem.error == "conflict") {
             return Ok(Some(response.json().ok_or(NOT_HOLM_ERROR)?));
         }

@@ -8,6 +8,7 @@ use super::holder::now;
 use super::sentinel::Sentinel;
 use super::tree::{ProcessTree, Recipients};
 use super::watchdog::{Event, KILL_TIMEOUT, TICK};
+use crate::commands::fence;
 use crate::interrupt;
 use crate::processes::Process;
 use rustix::process::{self, Pid, Signal, WaitOptions};
@@ -62,7 +63,7 @@ impl Job {
         let listener = Listener::bind()?;
 
         let mut watchdog = helper::command("supervise");
-        watchdog.env("HOLM_LOCK_NAME", &args.name).env("HOLM_LOCK_TOKEN", token.to_string());
+        watchdog.envs(fence::variables(&args.name, token, args.client_args.endpoints()));
         Launch::append_to(watchdog.arg(&listener.name), start_by.as_millis(), &args.command);
         let mut watchdog = watchdog.spawn()?;
         tree.watchdog = Some(Pid::from_child(&watchdog));
