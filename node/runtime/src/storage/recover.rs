@@ -38,7 +38,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 use std::{fmt, io};
-use survey::{find_available_members, is_quorum};
+use survey::{available, is_quorum, newest_data_voter, reach_members};
 
 /// A planned disaster recovery, which makes one stopped member the only voter of a cluster that has
 /// permanently lost its quorum.
@@ -150,6 +150,17 @@ pub enum RecoverError {
         /// The id of the running member.
         node: u64,
     },
+    /// A running data voter has a newer log, whose writes the recovery would discard.
+    #[error(
+        "member {node} has a newer log, whose writes this recovery would discard; recover from \
+         that member instead or, if it has no disk, restore its local backup; to accept the loss, \
+         stop it first"
+    )]
+    #[non_exhaustive]
+    NewerLog {
+        /// The id of the running member with the newest log.
+        node: u64,
+    },
     /// Writing to the storage failed. Run the recovery again.
     #[error("writing failed ({0}); run the recovery again")]
     Write(holm_wal::Error),
@@ -159,8 +170,8 @@ pub enum RecoverError {
 }
 
 holm_state::debug_with_message!(
-    RecoverError: Empty, Witness, NoSuchMember, WithoutItself, Quorum, OtherCluster, Write,
-    IndexesExhausted;
+    RecoverError: Empty, Witness, NoSuchMember, WithoutItself, Quorum, OtherCluster, NewerLog,
+    Write, IndexesExhausted;
     wrappers: Open
 );
 
@@ -209,8 +220,8 @@ impl Recovery {
     /// `members` are the ids of the members to keep, of which only this member will be a voter. The
     /// call first tries to reach a quorum for up to `timeout`, and fails if one is reachable. A
     /// witness whose log is ahead of all reachable data members does not count, because it would
-    /// not vote for any of them. It also fails if it reaches a member that has been recovered or
-    /// restored separately.
+    /// not vote for any of them. It also fails if it reaches a data voter with a newer log, or a
+    /// member that has been recovered or restored separately.
     ///
     /// # Errors
     /// See [`RecoverError`].
@@ -241,10 +252,16 @@ impl Recovery {
         let can_vote = lost.is_none() && !log.is_irreparable() && alarm.is_none();
         let last = end.id;
         let own_last = can_vote.then_some(last);
-        let available =
-            find_available_members(&mut config, &env, me, own_last, &configuration, timeout)
-                .await?;
-        let voters = check_quorum_lost(&configuration, &available)?;
+        let reached =
+            reach_members(&mut config, &env, me, own_last, &configuration, timeout).await?;
+        let voters = check_quorum_lost(&configuration, &available(&configuration, &reached))?;
+
+        // A newer log may hold acknowledged writes, which need not be lost.
+        if let Some((newest, member)) = newest_data_voter(&configuration, &reached)
+            && newest > last
+        {
+            return Err(RecoverError::NewerLog { node: member.node.0 });
+        }
 
         // A snapshot becomes durable before the log records its term. After a crash in between,
         // the last entry has a higher term than the stored one.

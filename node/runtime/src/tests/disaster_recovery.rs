@@ -150,3 +150,20 @@ async fn second_recovery_is_refused_while_first_runs() {
         assert!(matches!(refused, RecoverError::OtherCluster { node: 1 }), "{refused}");
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn recovery_is_refused_while_voter_with_newer_log_runs() {
+    let mut cluster = Cluster::<Counter>::start(5).await;
+    cluster.stop([1]).await;
+    wait_until(async || cluster[2].propose(1).await.is_ok()).await;
+    cluster.stop(3..=5).await;
+
+    let refused = cluster.plan_recovery(1, &[1, 2]).await.unwrap_err();
+    assert!(matches!(refused, RecoverError::NewerLog { node: 2 }), "{refused}");
+
+    // An older log is no obstacle.
+    cluster.stop([2]).await;
+    cluster.open(1).await;
+    let recovery = cluster.plan_recovery(2, &[1, 2]).await.unwrap();
+    assert_eq!(recovery.summary().reached, [1]);
+}

@@ -1,4 +1,5 @@
-//! Checks before a disaster recovery whether the cluster could still elect a leader.
+//! Checks before a disaster recovery whether the cluster could still elect a leader, and whether
+//! another member has a newer log.
 
 use super::{RecoverError, other_clusters};
 use crate::cluster::member_info::epoch_of;
@@ -18,7 +19,7 @@ use std::time::Duration;
 use tokio::time::sleep_until;
 
 /// The reachable members, each with the last entry of its log once that is known.
-type Reached = BTreeMap<MemberId, Option<EntryId>>;
+pub(super) type Reached = BTreeMap<MemberId, Option<EntryId>>;
 
 /// Whether the `available` members form a quorum of the configuration.
 pub(super) fn is_quorum(configuration: &Configuration, available: &BTreeSet<MemberId>) -> bool {
@@ -26,18 +27,18 @@ pub(super) fn is_quorum(configuration: &Configuration, available: &BTreeSet<Memb
     tally(configuration, &votes.collect()) == Tally::Won
 }
 
-/// Connects to the other members without sending Raft messages, and returns the members that could
-/// help to elect a leader. `own_last` is the last entry of this member, or `None` if this member
-/// can't help. Returns as soon as the members form a quorum, or after `timeout`. Fails if a
+/// Connects to the other members without sending Raft messages, and returns those that it has
+/// reached. `own_last` is the last entry of this member, or `None` if this member can't help to
+/// elect a leader. Returns as soon as the members form a quorum, or after `timeout`. Fails if a
 /// member of another cluster of this name has connected.
-pub(super) async fn find_available_members(
+pub(super) async fn reach_members(
     config: &mut Config,
     env: &Environment,
     me: MemberId,
     own_last: Option<EntryId>,
     configuration: &Configuration,
     timeout: Duration,
-) -> Result<BTreeSet<MemberId>, RecoverError> {
+) -> Result<Reached, RecoverError> {
     // `reached` maps each reachable member to the last entry of its log, once that is known.
     let mut reached = Reached::new();
     if own_last.is_some() {
@@ -46,7 +47,7 @@ pub(super) async fn find_available_members(
     let has_quorum =
         |reached: &Reached| is_quorum(configuration, &available(configuration, reached));
     if has_quorum(&reached) {
-        return Ok(available(configuration, &reached));
+        return Ok(reached);
     }
 
     let peers = configured_peers(config, configuration)?;
@@ -68,13 +69,10 @@ pub(super) async fn find_available_members(
             Some(Inbound::Up { peer }) => {
                 reached.insert(peer, None);
 
-                // A witness votes only for a log that is as up to date as its own, and cannot
-                // lead. Whether it helps therefore depends on the members' last entries.
-                if configuration.witness().is_some() {
-                    let request = ControlMessage::Call(CallNumber::default(), Call::LastEntry);
-                    // Without a response, the witness does not count.
-                    let _ = transport.send_control(peer.node, request.encode());
-                }
+                // The last entries show whether the witness would vote, and whose log is newest.
+                let request = ControlMessage::Call(CallNumber::default(), Call::LastEntry);
+                // Without a response, the witness does not count.
+                let _ = transport.send_control(peer.node, request.encode());
             }
             Some(Inbound::Down { peer }) => {
                 reached.remove(&peer);
@@ -100,20 +98,28 @@ pub(super) async fn find_available_members(
     if let Some(node) = other.filter(|_| !has_quorum(&reached)) {
         return Err(RecoverError::OtherCluster { node: node.0 });
     }
-    Ok(available(configuration, &reached))
+    Ok(reached)
 }
 
 /// Returns the `reached` members, with the witness only if a data voter's log is at least as
 /// up to date as the witness's log. Entry ids are ordered by term first, as in an election.
-fn available(configuration: &Configuration, reached: &Reached) -> BTreeSet<MemberId> {
-    let is_data_voter = |id: MemberId| configuration.is_voter(id) && !configuration.is_witness(id);
-    let data_voters = reached.iter().filter(|(id, _)| is_data_voter(**id));
-    let latest = data_voters.filter_map(|(_, last)| *last).max();
+pub(super) fn available(configuration: &Configuration, reached: &Reached) -> BTreeSet<MemberId> {
+    let latest = newest_data_voter(configuration, reached).map(|(last, _)| last);
 
     let would_vote = |(id, last): &(&MemberId, &Option<EntryId>)| {
         !configuration.is_witness(**id) || (last.is_some() && **last <= latest)
     };
     reached.iter().filter(would_vote).map(|(id, _)| *id).collect()
+}
+
+/// Returns the newest last entry of the `reached` data voters, and the voter that has it.
+pub(super) fn newest_data_voter(
+    configuration: &Configuration,
+    reached: &Reached,
+) -> Option<(EntryId, MemberId)> {
+    let is_data_voter = |id: MemberId| configuration.is_voter(id) && !configuration.is_witness(id);
+    let data_voters = reached.iter().filter(|(id, _)| is_data_voter(**id));
+    data_voters.filter_map(|(id, last)| Some(((*last)?, *id))).max()
 }
 
 /// Returns the sender's last entry if `message` is a response.
