@@ -74,7 +74,8 @@ fn revoked_token_stays_refused_after_restart() {
     run_as(&cluster, &admin, "token revoke admin").fails(1, "may be the last admin token");
     run_as(&cluster, &admin, "token revoke bob").fails(1, "no member lists a token named `bob`");
     let output = run_as(&cluster, &admin, &format!("token revoke {NAME}")).ok_without_warning();
-    assert_eq!(output, format!("{} is revoked on all members\n", leaked.hash()));
+    let expected = format!("{} is revoked on all members\nNow remove the token's", leaked.hash());
+    assert!(output.starts_with(&expected), "{output}");
 
     cluster.kill(1);
     assert!(cluster.holm(1, "inspect log node1/data").ok().contains("revoke tokens"));

@@ -14,6 +14,10 @@ use std::path::PathBuf;
 use zeroize::Zeroizing;
 
 const NAME_BYTES_MAX: usize = 64;
+const NEXT_STEP: &str = "\
+Now remove the token's entry from every member's configuration file, because a restore forgets the
+revocations that were made after its backup.
+";
 
 #[derive(Subcommand)]
 pub(super) enum TokenAction {
@@ -102,11 +106,15 @@ async fn revoke(RevokeArgs { name, client_args }: &RevokeArgs) -> Result<(), Fai
     for hash in revoked {
         print(format!("{hash} is revoked on all members\n").as_bytes())?;
     }
+    print(NEXT_STEP.as_bytes())?;
+
+    let hint = if name.parse::<TokenHash>().is_ok() {
+        "no other member lists this hash, so compare it with that member's file".to_owned()
+    } else {
+        format!("if its file has another hash for `{name}`, revoke that hash too")
+    };
     for id in unchecked {
-        print_error(&format!(
-            "member {id} did not report its tokens; if its file has another hash for `{name}`, \
-             revoke that hash too"
-        ));
+        print_error(&format!("member {id} did not report its tokens; {hint}"));
     }
     Ok(())
 }

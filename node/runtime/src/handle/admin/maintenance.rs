@@ -59,7 +59,7 @@ pub(crate) enum Request {
     CallsInFlight,
     /// The response is the description of the member's build, a `String`.
     Build,
-    /// The response has the hashes of the member's access tokens with this name, as an
+    /// The response has the hashes of the member's access tokens with this name or hash, as an
     /// `Option<Vec<TokenHash>>`.
     TokenHashes(String),
     /// The response is whether the member knows that this access token is revoked.

@@ -42,8 +42,8 @@ impl Handle {
         }
     }
 
-    /// Finds the tokens with this `name` in the files of all data members, which may differ. The
-    /// witness is not asked, because it is not trusted to name a token.
+    /// Finds the tokens with this `name`, or this hash, in the files of all data members, which may
+    /// differ. The witness is not asked, because it is not trusted to name a token.
     ///
     /// # Errors
     /// As for [`members`](crate::Node::members).
@@ -68,11 +68,15 @@ impl Handle {
         Ok(tokens)
     }
 
-    /// Returns the hashes of this member's tokens with this `name`, if it serves an HTTP API.
+    /// Returns the hashes of this member's tokens with this `name` or hash, if it serves HTTP.
     pub(super) fn token_hashes(&self, name: &str) -> Option<Vec<TokenHash>> {
         let tokens = self.system.access_rules()?.tokens;
-        let named = tokens.iter().filter(|token| token.name == name);
-        Some(named.filter_map(|token| token.hash.parse().ok()).collect())
+        let wanted = name.parse::<TokenHash>().ok();
+        let selected = tokens.iter().filter_map(|token| {
+            let hash: TokenHash = token.hash.parse().ok()?;
+            (token.name == name || wanted == Some(hash)).then_some(hash)
+        });
+        Some(selected.collect())
     }
 
     /// Fails if the current task's token was revoked before the call. Costs a linearizable read, if

@@ -47,22 +47,37 @@ pub(crate) async fn revoke(
     }
 }
 
-/// Returns the tokens with this `name`. A hash stands for itself, and is longer than any name.
+/// Returns the tokens with this `name`, or with this hash, which is longer than any name.
 async fn select(node: &Handle, name: &str) -> Result<NamedTokens, Problem> {
-    if let Ok(hash) = name.parse::<TokenHash>() {
-        return Ok(NamedTokens { hashes: [hash].into(), unchecked: Vec::new() });
-    }
-
     // The error for an unknown name would repeat the secret.
     if name.parse::<Token>().is_ok() {
         return Err(Problem::bad_request("this is a token", "give its name or its hash"));
     }
 
     let tokens = node.find_tokens(name).await.map_err(|error| Problem::from_read_error(&error))?;
+    if let Ok(hash) = name.parse::<TokenHash>() {
+        return select_hash(node, hash, tokens);
+    }
     if tokens.hashes.is_empty() {
         return Err(unknown_name_error(name, &tokens.unchecked));
     }
     Ok(tokens)
+}
+
+/// Selects `hash`, unless the members' reports, `found`, prove that it belongs to no token. The
+/// result has unchecked members only if no other member knows the hash.
+fn select_hash(node: &Handle, hash: TokenHash, found: NamedTokens) -> Result<NamedTokens, Problem> {
+    let hashes = [hash].into();
+    if found.hashes.contains(&hash) || node.system().is_token_revoked(&hash) {
+        return Ok(NamedTokens { hashes, unchecked: Vec::new() });
+    }
+
+    if found.unchecked.is_empty() {
+        let detail = format!("no member lists a token with the hash `{hash}`");
+        let hint = "copy the hash from [[tokens]], or give the token's name instead";
+        return Err(Problem::new(StatusCode::NOT_FOUND, "no such token", detail, hint));
+    }
+    Ok(NamedTokens { hashes, unchecked: found.unchecked })
 }
 
 /// Fails unless the request comes with an admin token that it does not revoke.

@@ -82,6 +82,22 @@ async fn name_revokes_its_tokens_in_every_file() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn hash_must_be_listed_or_revoked() {
+    let cluster = Cluster::<Store>::start(2).await;
+    let [admin, leaked, typo] = new_tokens();
+    let one = api_with(&cluster[1], &[("admin", &admin)]);
+    let _two = api_with(&cluster[2], &[("alice", &leaked)]);
+    let revocation = |token: &Token| format!("DELETE /v1/tokens/{}", token.hash());
+
+    assert_eq!(status(&one, &admin, &revocation(&typo)).await, 404);
+    assert_eq!(status(&one, &admin, &revocation(&leaked)).await, 200);
+
+    // A repetition succeeds after the entry has been removed.
+    let _two = api_with(&cluster[2], &[("admin", &admin)]);
+    assert_eq!(status(&one, &admin, &revocation(&leaked)).await, 200);
+}
+
+#[tokio::test(start_paused = true)]
 async fn new_token_under_revoked_name_works() {
     let node = open().await;
     let [admin, leaked, new] = new_tokens();
