@@ -5,7 +5,8 @@ spec:
       initContainers:
         - name: restore
           image: registry.example.com/holm
-          args: ["restore", "/backup/harbour.backup", "--stage", "--config", "/etc/holm/$(POD)/holm.toml"]
+          # The container runs again when its pod restarts.
+          args: ["restore", "/backup/harbour.backup", "--stage", "--skip-if-restored", "--config", "/etc/holm/$(POD)/holm.toml"]
           env:
             - { name: POD, valueFrom: { fieldRef: { fieldPath: metadata.name } } }
             - { name: HOLM_TOPOLOGY, value: "/etc/holm/topology/topology.toml" }

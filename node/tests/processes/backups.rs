@@ -71,7 +71,8 @@ fn restore_on_each_machine_forms_one_cluster() {
     // An init container repeats the command before each start.
     cluster.kill_all();
     for id in 1..=3 {
-        cluster.holm(id, &command(id)).ok();
+        cluster.holm(id, &command(id)).fails(1, "was already restored from this backup");
+        cluster.holm(id, &command(id)).arg("--skip-if-restored").ok();
     }
     cluster.launch_all(Start::Join);
     assert_eq!(cluster.hits(1), 8);

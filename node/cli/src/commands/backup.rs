@@ -62,7 +62,7 @@ Examples:
 --stage prints the backup's fingerprint, as `holm inspect backup` does, and the members cite it if
 their files differ. Staging another file replaces the first. A member with a partial copy refuses to
 start until you repeat the command. Once the cluster has formed, the command changes nothing, and
-succeeds only with the same file, on a stopped member.
+fails. With --skip-if-restored, it succeeds with the same file, on a stopped member.
 
 Without --stage, the command checks its inputs before it writes anything. It rejects a corrupt file,
 a data directory that is in use or not empty, configurations with different topologies, and a
@@ -101,6 +101,9 @@ pub(super) struct RestoreArgs {
     /// Restore machine by machine: the members form one cluster once each has staged the same file
     #[arg(long)]
     stage: bool,
+    /// Succeed without a change if the member's cluster has already formed from this backup
+    #[arg(long, requires = "stage")]
+    skip_if_restored: bool,
     /// Restore the backup although the topology file lacks some of its members
     #[arg(long)]
     allow_fewer_members: bool,
@@ -381,11 +384,15 @@ async fn stage(
     let source_cluster = args.of.as_ref().unwrap_or(&config.cluster);
     let env = system_environment(&config.storage)?;
     if stage_from(file, source_cluster, config, &env).await? == Staged::AlreadyRestored {
-        let text = format!(
-            "member {node} was already restored from this backup; nothing was changed.\n\
-             To return to the backup's state, first empty the data_dir of every member.\n"
-        );
-        return print(text.as_bytes());
+        let state = format!("member {node} was already restored from this backup");
+        if args.skip_if_restored {
+            return print(format!("{state}; nothing was changed.\n").as_bytes());
+        }
+
+        // A script that restores a second time must not continue with the newer data.
+        let hint = "to return to the backup's state, first empty the data_dir of every member; to \
+                    keep the current data, pass --skip-if-restored";
+        return Err(format!("{state}, and may have changed since; {hint}").into());
     }
 
     warn_if_clock_unreliable(index, &env);
