@@ -88,7 +88,9 @@ fn revoked_token_stays_refused_after_restart() {
 fn cli_reads_token_from_private_file() {
     let token = new_token();
     let member = Member::start(&entry("operator", "write", &token));
-    member.holm(1, "counter add n").fails(1, "unauthorized: the request has no token");
+    member.holm(1, "counter add n").fails(1, "the request has no token; source the client/env.sh");
+    let report = member.holm(1, "status").fails(1, "access was refused").stdout;
+    assert!(report.contains("refused the request") && report.contains("hint: source"), "{report}");
     member.write_file("token", &format!("# a comment\n{}\n", token.reveal()), 0o600);
     assert_eq!(member.holm(1, "counter add n --token-file token").ok_without_warning(), "1\n");
     member.write_file("open", token.reveal(), 0o644);

@@ -18,6 +18,7 @@ use holm_server::http::IDEMPOTENCY_KEY_BYTES_MAX;
 use holm_server::terminal::align_columns;
 use holm_server::tls;
 use holm_server::units::parse_timeout;
+use holm_server::web::response::NO_TOKEN_DETAIL;
 use outcome::{WriteKey, unknown_outcome_hint};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -207,6 +208,10 @@ impl<'a> Download<'a> {
 pub(super) const NOT_HOLM_ERROR: &str =
     "the response is not from a Holm member, or is from a release before 0.1.5";
 
+const NO_TOKEN_HINT: &str = "\
+    source the client/env.sh that `holm init` wrote, pass --token-file, or run the command near \
+    the member's directory, with the address as its holm.toml spells it";
+
 /// Returns the response if its status is 200 or 202. Otherwise returns an error message built from
 /// the JSON body.
 pub(super) fn check_status(response: ClientResponse) -> Result<ClientResponse, String> {
@@ -218,8 +223,10 @@ pub(super) fn check_status(response: ClientResponse) -> Result<ClientResponse, S
 }
 
 /// Returns the problem that an error response reports, and a hint.
-fn describe(response: &ClientResponse) -> (String, String) {
+pub(super) fn describe(response: &ClientResponse) -> (String, String) {
     if let Some(ErrorBody { error, detail, hint }) = response.problem() {
+        // The member's hint is for HTTP clients, and does not say where this command looks.
+        let hint = if detail == NO_TOKEN_DETAIL { NO_TOKEN_HINT.to_owned() } else { hint };
         return (format!("{error}: {detail}"), hint);
     }
 

@@ -83,6 +83,10 @@ pub(super) async fn run(client_args: &ClientArgs, args: &StatusArgs) -> Result<(
     })?;
 
     if survey.reports().next().is_none() {
+        let mut errors = survey.endpoints.iter().filter_map(|(_, report)| report.as_ref().err());
+        if errors.any(|error| error.access_hint.is_some()) {
+            return Err("access was refused; follow the hint above".into());
+        }
         return Err("no member responded; specify other members with --endpoint".into());
     }
     if args.healthy && diagnosis.verdict != Verdict::Healthy {

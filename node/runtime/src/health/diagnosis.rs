@@ -24,7 +24,7 @@ pub use certificates::{check_certificate, describe_short_lived};
 pub(crate) use formation::NO_DATA_HINT;
 pub use members::{DUPLICATE_DATA_HINT, describe_duplicate_data};
 pub use problem::{Diagnosis, Problem, ProblemCode, Severity, Verdict};
-pub use survey::{Survey, authority};
+pub use survey::{EndpointError, Survey, authority};
 
 use crate::cluster::members::MemberRole;
 use crate::health::fault_tolerance::{FaultTolerance, ONE_SITE_ONLY};
@@ -87,13 +87,16 @@ pub fn loss_warnings(
 
 /// Returns a problem for each endpoint that did not return a status.
 fn find_endpoint_errors(survey: &Survey) -> Vec<Problem> {
-    let hint = "check the endpoint, and that its member is running";
-    let errors = survey.endpoints.iter().filter_map(|(endpoint, status)| {
-        Some(format!("{endpoint} did not respond: {}", status.as_ref().err()?))
+    let problems = survey.endpoints.iter().filter_map(|(endpoint, status)| {
+        let EndpointError { problem, access_hint } = status.as_ref().err()?;
+        let (outcome, hint) = match access_hint {
+            Some(hint) => ("refused the request", hint.as_str()),
+            None => ("did not respond", "check the endpoint, and that its member is running"),
+        };
+        let description = format!("{endpoint} {outcome}: {problem}");
+        Some(Severity::Persistent.problem(ProblemCode::Endpoint, description, hint))
     });
-    errors
-        .map(|description| Severity::Persistent.problem(ProblemCode::Endpoint, description, hint))
-        .collect()
+    problems.collect()
 }
 
 /// A survey in which at least one member has responded.

@@ -53,7 +53,8 @@ impl Case {
 
     /// Adds the response of an endpoint.
     pub fn endpoint(mut self, host: &str, status: Result<Status, String>) -> Self {
-        self.0.endpoints.push((format!("{host}:7680"), status.map(MemberReport::from)));
+        let report = status.map(MemberReport::from).map_err(Into::into);
+        self.0.endpoints.push((format!("{host}:7680"), report));
         self
     }
 

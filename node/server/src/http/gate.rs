@@ -15,7 +15,7 @@ use crate::limits::{HttpLimit, IDLE_TIMEOUT, Limits, RateLimiter, Slots};
 use crate::web::access::{
     Denied, ForwardedClient, Grant, RequiredAccess, Role, Tokens, private_idempotency_key,
 };
-use crate::web::response::Problem;
+use crate::web::response::{NO_TOKEN_DETAIL, Problem};
 use axum::extract::Request;
 use axum::http::{HeaderValue, Method, StatusCode};
 use holm_runtime::config::access::SharedAccessRules;
@@ -288,14 +288,17 @@ fn forwarded_grant(request: &Request) -> Option<&Grant> {
 impl Problem {
     /// Builds the 401 response for a missing, unknown or revoked token.
     pub(super) fn unauthorized(denied: Denied) -> Self {
-        let detail = match denied {
-            Denied::Missing => "the request has no token",
-            Denied::Unknown => "this member does not know the token",
-            Denied::Revoked => "the token is revoked",
-        };
-        let hint = "send `Authorization: Bearer TOKEN` (on the command line: --token-file); \
+        let send = "send `Authorization: Bearer TOKEN` (on the command line: --token-file); \
                     `holm init` writes a token to admin.token, and `holm token new` generates \
                     another, with its entry for [[tokens]] in the member's configuration";
+        let replace = "a revocation is permanent, so ask an administrator for a new token, which \
+                       `holm token new` generates";
+
+        let (detail, hint) = match denied {
+            Denied::Missing => (NO_TOKEN_DETAIL, send),
+            Denied::Unknown => ("this member does not know the token", send),
+            Denied::Revoked => ("the token is revoked", replace),
+        };
         Self::new(StatusCode::UNAUTHORIZED, "unauthorized", detail, hint)
     }
 

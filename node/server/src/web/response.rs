@@ -24,6 +24,8 @@ pub const REVISION_HEADER: &str = "holm-revision";
 pub const WITNESS_ERROR: &str = "witness";
 /// The error code of a backup for which the member could not save its database.
 pub const SAVE_FAILED_ERROR: &str = "save failed";
+/// The `detail` field of the response to a request without a token.
+pub const NO_TOKEN_DETAIL: &str = "the request has no token";
 /// The `error` field of the response to an unknown path.
 pub const NO_ROUTE_ERROR: &str = holm_runtime::handle::remote::NO_ROUTE;
 /// The header with a key's remaining TTL, in milliseconds.

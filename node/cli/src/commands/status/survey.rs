@@ -4,11 +4,12 @@
 //! asked for the reports of all members.
 
 use crate::client::{ClientRequest, Endpoint};
-use crate::commands::client::{check_status, fetch_json};
+use crate::commands::client::{check_status, describe, fetch_json};
 use crate::commands::{ClientArgs, Failure};
+use axum::http::StatusCode;
 use futures_util::future::join_all;
 use holm_runtime::cluster::members::Members;
-use holm_runtime::health::diagnosis::{Survey, authority};
+use holm_runtime::health::diagnosis::{EndpointError, Survey, authority};
 use holm_runtime::health::report::{ClusterReport, MemberReport};
 use holm_runtime::health::status::Role;
 use holm_server::http::TIMEOUT_MS_MAX;
@@ -65,12 +66,12 @@ impl<'a> Surveyor<'a> {
 
         for (endpoint, response) in endpoints.iter().zip(join_all(requests).await) {
             let name = endpoint.to_string();
-            let report = response
-                .clone()
-                .and_then(|body| serde_json::from_value(body).map_err(|_| NOT_A_STATUS.into()));
+            let report = response.clone().and_then(|body| {
+                serde_json::from_value(body).map_err(|_| NOT_A_STATUS.to_owned().into())
+            });
             self.responses.push(match &report {
                 Ok(_) => json!({ "endpoint": name, "status": response.ok() }),
-                Err(error) => json!({ "endpoint": name, "error": error }),
+                Err(error) => json!({ "endpoint": name, "error": error.problem }),
             });
             self.survey.endpoints.push((name, report));
         }
@@ -243,12 +244,19 @@ async fn get<T: DeserializeOwned>(
     client_args: &ClientArgs,
     endpoint: &Endpoint,
     path: &str,
-) -> Result<T, String> {
+) -> Result<T, EndpointError> {
     let client = client_args.client().map_err(|failure| failure.message)?;
     let response = client.probe(endpoint, &ClientRequest::get(path), client_args.timeout).await;
     let response = response.map_err(|error| error.problem)?;
 
     let code = response.status;
+    let is_refusal = matches!(code, StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN);
+    if is_refusal && response.problem().is_some() {
+        let (problem, hint) = describe(&response);
+        let problem = format!("{code}: {problem}");
+        return Err(EndpointError { problem, access_hint: Some(hint) });
+    }
+
     let response = check_status(response).map_err(|error| format!("{code}: {error}"))?;
-    response.json().ok_or_else(|| format!("{code}: not a Holm status response"))
+    response.json().ok_or_else(|| format!("{code}: not a Holm status response").into())
 }

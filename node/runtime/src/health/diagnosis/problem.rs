@@ -192,7 +192,7 @@ pub enum ProblemCode {
     ReloadRejected,
     /// The leader has pending events, but has delivered none for a minute.
     DeliveryStalled,
-    /// An endpoint of `holm status` did not respond, or belongs to another cluster.
+    /// An endpoint of `holm status` did not respond, refused access, or belongs to another cluster.
     Endpoint,
     /// Several directories hold a member's data.
     DuplicateData,

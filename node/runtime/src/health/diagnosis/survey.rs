@@ -12,11 +12,26 @@ pub struct Survey {
     /// Empty if no member has collected the reports.
     pub cluster: ClusterReport,
     /// The name and the response of each endpoint that the client has asked directly.
-    pub endpoints: Vec<(String, Result<MemberReport, String>)>,
+    pub endpoints: Vec<(String, Result<MemberReport, EndpointError>)>,
     /// The client's certificates. No member has the CA that its clients trust.
     pub client_certificates: Vec<CertificateStatus>,
     /// Whether the collector has asked no peer, so that only its routes show who is up.
     pub is_local: bool,
+}
+
+/// The reason why an endpoint has returned no report.
+#[derive(Clone, Debug)]
+pub struct EndpointError {
+    /// A description of the failure.
+    pub problem: String,
+    /// The advice for the client, if a running member has refused it access.
+    pub access_hint: Option<String>,
+}
+
+impl From<String> for EndpointError {
+    fn from(problem: String) -> Self {
+        Self { problem, access_hint: None }
+    }
 }
 
 impl Survey {

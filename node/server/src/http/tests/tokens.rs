@@ -106,7 +106,9 @@ async fn new_token_under_revoked_name_works() {
 
     let api = api_with(&node, &[("renamed", &leaked), ("alice", &new)]);
     assert_eq!(status(&api, &new, "PUT /v1/kv/a").await, 200);
-    assert_eq!(status(&api, &leaked, "PUT /v1/kv/a").await, 401);
+    let refusal = ask(&api, &leaked, "PUT /v1/kv/a").await;
+    assert_eq!(refusal.status, 401);
+    assert!(refusal.json()["hint"].to_string().contains("a revocation is permanent"));
 }
 
 #[tokio::test(start_paused = true)]
