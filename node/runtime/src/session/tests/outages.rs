@@ -64,6 +64,23 @@ async fn credentials_age_by_the_outages_since_their_issue() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn login_at_a_cut_off_member_keeps_its_age_after_contact() {
+    let mut cluster = start(3).await;
+    sessions(&cluster[1]).await;
+    sleep(2 * SECOND).await;
+    cluster.isolate(1);
+    restart_after(&mut cluster, [1, 2, 3], HOUR).await;
+    let login = seal(&sessions(&cluster[1]).await, "ada");
+
+    switch_off(&mut cluster, 5 * HOUR).await;
+    cluster.heal();
+    cluster[1].handle.catch_up().await.unwrap();
+
+    let opened = sessions(&cluster[1]).await.opener().open_local::<()>(&login).unwrap();
+    assert_eq!((opened.left_ms + 1_800_000) / 3_600_000, 7);
+}
+
+#[tokio::test(start_paused = true)]
 async fn token_from_after_the_last_entry_ages_too() {
     let mut cluster = start(3).await;
     let member = sessions(&cluster[1]).await;

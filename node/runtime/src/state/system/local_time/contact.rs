@@ -17,7 +17,7 @@ pub(crate) struct Contact {
     /// The state has every entry that was committed before this time. `None` if that is unknown.
     current_at: Option<LocalMs>,
     /// The number of isolations that a confirmation has ended.
-    isolations: u64,
+    isolations: u32,
     /// Whether this process has had a confirmation.
     #[serde(skip)]
     is_confirmed: bool,
@@ -28,7 +28,7 @@ impl Contact {
         self.origin
     }
 
-    pub(crate) const fn isolations(&self) -> u64 {
+    pub(crate) const fn isolations(&self) -> u32 {
         self.isolations
     }
 
@@ -67,7 +67,7 @@ impl Contact {
     /// Records a confirmation that began at `started_at`. The last entry has this log `time`.
     pub(crate) fn confirm(&mut self, started_at: LocalMs, applied_at: LocalMs, time: LogTime) {
         if self.staleness_ms(started_at.max(applied_at)) > CONFIRMATION_GAP_MS_MAX {
-            self.isolations += 1;
+            self.isolations = self.isolations.wrapping_add(1);
         }
         self.current_at = self.current_at.max(Some(started_at));
         self.is_confirmed = true;

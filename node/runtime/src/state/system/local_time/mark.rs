@@ -37,8 +37,8 @@ impl Mark {
         Self(u64::from(tag) << TAG_SHIFT | u64::from(wrapping_seconds(origin)))
     }
 
-    pub(crate) fn has_tag(self, tag: u32) -> bool {
-        self.0 >> TAG_SHIFT == u64::from(tag)
+    pub(crate) fn tag(self) -> u32 {
+        u32::try_from(self.0 >> TAG_SHIFT).expect("32 bits")
     }
 
     /// Returns how far the member's origin has risen since it made this mark, rounded down.
@@ -56,27 +56,32 @@ fn wrapping_seconds(time: LocalMs) -> u32 {
     u32::try_from(seconds).expect("a remainder of 32 bits")
 }
 
-/// The tags by which a member recognizes its own tokens. They are derived from its id, so a crash
-/// can't lose them.
+/// The tags by which a member recognizes its own tokens. They are consecutive numbers that begin at
+/// a hash of its id, so a crash can't lose them.
 #[derive(Clone, Copy, Default)]
-pub(crate) struct MemberTags([u8; 32]);
+pub(crate) struct MemberTags {
+    first: u32,
+}
 
 impl MemberTags {
     pub(crate) fn new(me: MemberId) -> Self {
-        Self(digest::hash_parts(&[&me.node.0.to_le_bytes(), &me.incarnation.0.to_le_bytes()]))
+        let hash = digest::hash_parts(&[&me.node.0.to_le_bytes(), &me.incarnation.0.to_le_bytes()]);
+        Self { first: u32::from_le_bytes(*hash.first_chunk().expect("32 bytes")) }
     }
 
     /// Returns the tag of the tokens that the member seals while it still opens all others.
-    pub(crate) fn ordinary(&self) -> u32 {
-        tag_of(&self.0)
+    pub(crate) const fn ordinary(self) -> u32 {
+        self.first | TAG_FLAG
     }
 
     /// Returns the tag of the tokens that it seals while it is cut off, in the isolation `number`.
-    pub(crate) fn cut_off(&self, number: u64) -> u32 {
-        tag_of(&digest::hash_parts(&[&self.0, &number.to_le_bytes()]))
+    pub(crate) const fn cut_off(self, number: u32) -> u32 {
+        self.first.wrapping_add(number).wrapping_add(1) | TAG_FLAG
     }
-}
 
-fn tag_of(hash: &[u8; 32]) -> u32 {
-    u32::from_le_bytes(*hash.first_chunk().expect("32 bytes")) | TAG_FLAG
+    /// Whether the member has made `mark`, at any time up to the isolation `number`.
+    pub(crate) fn has_made(self, mark: Mark, number: u32) -> bool {
+        let tag = mark.tag();
+        tag & TAG_FLAG != 0 && tag.wrapping_sub(self.first) & !TAG_FLAG <= number.saturating_add(1)
+    }
 }

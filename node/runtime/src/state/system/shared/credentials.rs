@@ -105,7 +105,7 @@ impl SharedState {
 
     /// Whether `mark` is a [cut-off mark](Self::new_cut_off_mark) from the current isolation.
     pub(crate) fn is_from_this_isolation(&self, mark: Mark) -> bool {
-        mark.has_tag(self.read().cut_off_tag())
+        mark.tag() == self.read().cut_off_tag()
     }
 
     /// Like [`now`](Self::now), plus the outages that have followed the issue of a session token.
@@ -114,10 +114,7 @@ impl SharedState {
         let current = self.read();
         let now_ms = self.clock.now();
 
-        // Only a mark that is no index can have a tag, which saves most tokens a hash.
-        if mark.0 > current.position.index.0
-            && (mark.has_tag(current.tags.ordinary()) || mark.has_tag(current.cut_off_tag()))
-        {
+        if current.tags.has_made(mark, current.local_time.contact.isolations()) {
             let lost_ms = mark.lost_ms(self.estimated_origin(&current));
             return to_log_time(LocalMs::from(estimate.0) + lost_ms);
         }
