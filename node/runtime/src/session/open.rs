@@ -110,7 +110,7 @@ impl<S: StateMachine> Opener<S> {
     /// does not know the token's key, has not applied a revocation that preceded the token, or has
     /// restarted with an unconfirmed revocation of the token in its log. Because of the last case,
     /// a restart cannot make this member accept a token that it has already refused as revoked.
-    /// A member that is cut off catches up too, if it knows a leader or has just started.
+    /// A member that is cut off tries that once, if it knows a leader or has just started.
     ///
     /// # Errors
     /// [`Refused`] for every kind of failure.
@@ -134,10 +134,7 @@ impl<S: StateMachine> Opener<S> {
                 bug!(UnknownKeyRefused => return Err(self.count_refusal()));
                 true
             }
-            // During a long isolation, each request would otherwise wait for its timeout.
-            Err(OpenFailure::CutOff) => {
-                self.node.handle.has_leader() || self.shared.system.uptime_ms() < FIRST_ELECTION_MS
-            }
+            Err(OpenFailure::CutOff) => self.expects_contact(),
         };
 
         if !(may_catch_up && self.catch_up().await) {
@@ -145,6 +142,14 @@ impl<S: StateMachine> Opener<S> {
             return Ok(None);
         }
         self.try_open(token).map(Some).map_err(|_| self.count_refusal())
+    }
+
+    /// Whether a catch-up is worth the wait. If it is not, each request would wait for its timeout.
+    /// The driver's own confirmations end an isolation in any case.
+    fn expects_contact(&self) -> bool {
+        let is_starting = self.shared.system.uptime_ms() < FIRST_ELECTION_MS;
+        let has_failed = self.shared.has_catch_up_failed.load(Ordering::Relaxed);
+        (is_starting || self.node.handle.has_leader()) && !has_failed
     }
 
     /// Waits until this member has applied all entries that were committed before the call. Returns
@@ -158,6 +163,7 @@ impl<S: StateMachine> Opener<S> {
             // No catch-up has both started and finished since this token arrived, so run one.
             let number = self.catch_ups.started.fetch_add(1, Ordering::AcqRel) + 1;
             let succeeded = self.node.handle.catch_up().await.is_ok();
+            self.shared.has_catch_up_failed.store(!succeeded, Ordering::Relaxed);
             *last = CatchUp { number, succeeded };
         }
         last.succeeded

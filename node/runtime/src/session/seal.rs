@@ -23,7 +23,7 @@ use holm_state::digest;
 use orion::hazardous::aead::xchacha20poly1305::SecretKey;
 use serde::Serialize;
 use std::fmt;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use zeroize::Zeroizing;
@@ -78,6 +78,8 @@ pub struct SessionShared {
     pub(super) supported_version: u32,
     entropy: Arc<dyn Entropy>,
     pub(crate) refused: AtomicU64,
+    /// Whether the latest attempt of an opener to catch up has failed.
+    pub(super) has_catch_up_failed: AtomicBool,
 }
 
 impl SessionShared {
@@ -239,6 +241,7 @@ impl<S: StateMachine> Node<S> {
             entropy: Arc::clone(&self.handle.entropy),
             supported_version: self.handle.supported_state_version(),
             refused: AtomicU64::new(0),
+            has_catch_up_failed: AtomicBool::new(false),
             options,
         };
 

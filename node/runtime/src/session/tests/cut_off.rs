@@ -54,6 +54,22 @@ async fn cut_off_member_opens_only_later_logins() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn only_one_request_waits_for_contact() {
+    let mut cluster = start(3).await;
+    let token = seal(&sessions(&cluster[1]).await, "ada");
+    sleep(2 * SECOND).await;
+    cluster.isolate(1);
+    restart_after(&mut cluster, [1], 10 * MINUTE).await;
+    let member = sessions(&cluster[1]).await;
+
+    for waits in [true, false] {
+        let asked_at = Instant::now();
+        assert_eq!(member.opener().open_if_decidable::<()>(&token).await, Ok(None));
+        assert_eq!(asked_at.elapsed() > Duration::ZERO, waits);
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn limit_holds_for_sessions_that_are_shorter() {
     let cluster = start(3).await;
     let member =
