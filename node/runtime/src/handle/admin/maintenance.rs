@@ -7,7 +7,7 @@ use crate::StateMachine;
 use crate::cluster::error::Error;
 use crate::config::token::TokenHash;
 use crate::driver::{DriverRequest, IncomingCall, Service};
-use crate::handle::{Handle, Node, RpcError, WeakHandle};
+use crate::handle::{Deadline, Handle, Node, RpcError, WeakHandle};
 use crate::messages::control::{Call, CallError};
 use crate::messages::maintenance::{decode_response, encode_response};
 use crate::state::system::Command;
@@ -64,6 +64,8 @@ pub(crate) enum Request {
     TokenHashes(String),
     /// The response is whether the member knows that this access token is revoked.
     IsTokenRevoked(TokenHash),
+    /// The same after a linearizable read, as an `Option<bool>` that is `None` if the read fails.
+    ReadRevocation(TokenHash),
 }
 
 impl<S: StateMachine> Node<S> {
@@ -226,6 +228,10 @@ impl Handle {
                 Ok(Request::TokenHashes(name)) => encode_response(&self.token_hashes(&name)),
                 Ok(Request::IsTokenRevoked(token)) => {
                     encode_response(&self.system.is_token_revoked(&token))
+                }
+                Ok(Request::ReadRevocation(token)) => {
+                    let deadline = Deadline::new(self.default_timeout());
+                    encode_response(&self.read_revocation(token, &deadline).await)
                 }
                 // The empty response means "unsupported". An undecodable request comes from a later
                 // version, and the driver itself responds to `Capabilities`.

@@ -294,9 +294,8 @@ impl Handle {
         deadline: &Deadline,
     ) -> Result<LeaderResponse, Error> {
         // The request is not a command, so the log can't refuse it after a revocation.
-        match self.confirm_client_token(deadline).await {
-            Err(Error::Unavailable { .. }) => return Ok(LeaderResponse::NotStarted),
-            confirmed => confirmed?,
+        if !self.confirm_client_token(deadline).await? {
+            return Ok(LeaderResponse::NotStarted);
         }
 
         let (reply, response) = oneshot::channel();

@@ -79,14 +79,34 @@ impl Handle {
         Some(selected.collect())
     }
 
-    /// Fails if the current task's token was revoked before the call. Costs a linearizable read, if
-    /// the task has a token.
-    pub(super) async fn confirm_client_token(&self, deadline: &Deadline) -> Result<(), Error> {
-        if client_token().is_some() {
-            self.catch_up_by(deadline).await?;
-            self.check_client_token()?;
-        }
-        Ok(())
+    /// Fails if the current task's token was revoked before the call. Returns `false` if no leader
+    /// could tell. The leader is asked, because this member may be unable to apply entries.
+    pub(super) async fn confirm_client_token(&self, deadline: &Deadline) -> Result<bool, Error> {
+        let Some(token) = client_token() else { return Ok(true) };
+        let Some(leader) = self.with_status(|status| status.leader) else { return Ok(false) };
+        let attempt = self.attempt_within(deadline);
+
+        let is_revoked = if leader == self.id() {
+            self.read_revocation(token, &attempt).await
+        } else {
+            let request = Request::ReadRevocation(token);
+            let response = self.call_member(leader, request, attempt.remaining()).await;
+
+            // No token is revoked while a member does not support the request.
+            response.ok().and_then(|response| response.unwrap_or(Some(false)))
+        };
+
+        if is_revoked == Some(true) { Err(revoked_error()) } else { Ok(is_revoked.is_some()) }
+    }
+
+    /// Reads linearizably whether `token` is revoked. Returns `None` if the read fails.
+    pub(super) async fn read_revocation(
+        &self,
+        token: TokenHash,
+        deadline: &Deadline,
+    ) -> Option<bool> {
+        self.catch_up_by(deadline).await.ok()?;
+        Some(self.system.is_token_revoked(&token))
     }
 
     /// Fails if the member `to` knows that the current task's token is revoked. This needs no

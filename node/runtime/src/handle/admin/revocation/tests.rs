@@ -97,6 +97,21 @@ async fn returning_member_administers_nothing_for_revoked_token() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn member_with_full_disk_passes_on_a_membership_change() {
+    let cluster = Cluster::<Store>::start(3).await;
+    let [leader, full, _] = cluster.leader_and_followers().await;
+    cluster.disk(full).set_capacity(1);
+    for _ in 0..24 {
+        let name = "n".repeat(512 << 10);
+        cluster[leader].propose(Command::Add { name, by: 1 }).await.unwrap();
+    }
+    assert_eq!(cluster[full].handle.catch_up().await, Err(Error::DiskFull));
+
+    let demotion = cluster[full].change_members(Change::Demote { node: full }, None);
+    assert_eq!(with_client_token(Some(OTHER), demotion).await.err(), None);
+}
+
+#[tokio::test(start_paused = true)]
 async fn two_tokens_cannot_revoke_each_other() {
     let cluster = Cluster::<Store>::start(3).await;
     let (first, second) = tokio::join!(
