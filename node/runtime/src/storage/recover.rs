@@ -142,8 +142,8 @@ pub enum RecoverError {
     /// A running member belongs to another cluster of this name, such as after its own recovery.
     #[error(
         "member {node} runs in another cluster of this name, as after a recovery or a restore; \
-         move this member's data aside, and readmit it there, or stop that member if its data is \
-         outdated"
+         if its data is outdated, stop it and try again; only if clients use that cluster, move \
+         this member's data aside and readmit it there"
     )]
     #[non_exhaustive]
     OtherCluster {
