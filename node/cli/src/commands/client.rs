@@ -492,10 +492,13 @@ impl ClientArgs {
     ) -> Result<ClientResponse, Failure> {
         let index = retry.endpoint_index();
 
-        let is_write = retry.changes_data();
-        let is_unknown = is_write && outcome::is_unknown(retry, &result);
+        let timeout = self.timeout_for(retry.request);
+        let is_final_no = |response| outcome::is_final_no(retry.request, response, timeout);
+        let may_have_written = retry.changes_data() && !result.as_ref().is_ok_and(is_final_no);
+
+        let is_unknown = may_have_written && outcome::is_unknown(retry, &result);
         let is_success = result.as_ref().is_ok_and(|response| response.status.is_success());
-        if is_unknown || is_write && (is_success || retry.is_outcome_unknown()) {
+        if is_unknown || may_have_written && (is_success || retry.is_outcome_unknown()) {
             record_write();
         }
 

@@ -16,6 +16,8 @@ pub enum Reaction {
     Proxy(u16),
     /// A member's 429 response with this `Retry-After`.
     RetryAfter(&'static str),
+    /// A member's response to a write whose `expect` has failed.
+    Conflict,
     /// A witness's response to a request for data.
     Witness,
     /// The response of a member that could not save its database.
@@ -91,6 +93,9 @@ async fn react(stream: TcpStream, heads: Arc<Mutex<Vec<String>>>, script: Vec<Re
         Reaction::Json(body) => response(200, "", body),
         Reaction::Proxy(status) => response(status, "", "<html>"),
         Reaction::RetryAfter(delay) => response(429, &format!("retry-after: {delay}\r\n"), BODY),
+        Reaction::Conflict => {
+            response(409, "", &BODY.replace(r#""e""#, r#""conflict","revision":1"#))
+        }
         Reaction::Witness => response(503, "", &BODY.replace(r#""e""#, r#""witness""#)),
         Reaction::SaveFailed => response(503, "", &BODY.replace(r#""e""#, r#""save failed""#)),
         Reaction::Disconnect => String::new(),

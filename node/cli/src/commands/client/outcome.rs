@@ -4,6 +4,7 @@ use crate::client::{ClientError, ClientRequest, ClientResponse, Retry, Sent};
 use axum::http::{Method, StatusCode};
 use holm_server::terminal::shell_word;
 use serde_json::Value;
+use std::time::Duration;
 
 /// A command's idempotency key, and the flag with which the user can pass it again.
 pub(super) struct WriteKey {
@@ -28,6 +29,21 @@ pub(super) fn is_no(response: &ClientResponse) -> bool {
     }
 }
 
+/// Returns whether a definite no also holds for the earlier attempts of a write, which have all
+/// begun within `timeout`. It does if the cluster still knows their idempotency key.
+pub(super) fn is_final_no(
+    request: &ClientRequest,
+    response: &ClientResponse,
+    timeout: Duration,
+) -> bool {
+    /// Half of the time for which a cluster keeps a key by default.
+    const TIMEOUT_MAX: Duration = Duration::from_mins(5);
+
+    // A membership change is not one log entry, so a refusal applies only to its own attempt.
+    let is_deduplicated = request.key.is_some() && !request.path.starts_with("/v1/members");
+    is_deduplicated && timeout <= TIMEOUT_MAX && is_no(response)
+}
+
 /// Returns whether the attempts of a write ended without showing whether it has taken effect.
 pub(super) fn is_unknown(retry: &Retry<'_>, result: &Result<ClientResponse, ClientError>) -> bool {
     match result {
@@ -36,8 +52,7 @@ pub(super) fn is_unknown(retry: &Retry<'_>, result: &Result<ClientResponse, Clie
         Ok(response) if response.status == StatusCode::INTERNAL_SERVER_ERROR => true,
         Ok(response) if reports_wanted_state(retry.request, response) => false,
         Err(error) if error.sent == Sent::Perhaps => true,
-        // A refusal applies only to its own attempt. Even a conflict may be one with an earlier
-        // attempt, whose idempotency key the cluster has forgotten.
+        // A refusal applies only to its own attempt.
         _ => retry.is_outcome_unknown(),
     }
 }

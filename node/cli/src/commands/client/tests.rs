@@ -3,7 +3,7 @@
 use super::*;
 use crate::client::mock::Reaction::{Disconnect, Member, Proxy, Truncate};
 use crate::client::mock::{BODY, MockServer, Reaction};
-use crate::commands::exit::{EXIT_FAILED, EXIT_UNKNOWN};
+use crate::commands::exit::{EXIT_FAILED, EXIT_NO, EXIT_UNKNOWN};
 use clap::Parser;
 
 #[derive(Parser)]
@@ -49,6 +49,15 @@ async fn failed_write_says_if_outcome_unknown() {
             mock.keys()[0]
         );
         assert_eq!(message.ends_with(&flag), is_unknown, "{script:?}: {message}");
+    }
+}
+
+#[tokio::test]
+async fn conflict_after_lost_attempt_is_no_while_its_key_is_known() {
+    for (flags, code) in [("--timeout 60s", EXIT_NO), ("--timeout 1h", EXIT_UNKNOWN)] {
+        let mock = MockServer::start(&[Disconnect, Reaction::Conflict]).await;
+        let failure = send_request(&client_args(&[&mock], flags), &write()).await;
+        assert_eq!(failure.expect_err("no success").code, code, "{flags}");
     }
 }
 
