@@ -5,6 +5,7 @@
 
 use crate::client::{ClientRequest, ClientResponse};
 use crate::commands::client::{NOT_HOLM_ERROR, check_status, send_request};
+use crate::commands::kv::with_param;
 use crate::commands::{ClientArgs, Consistency, Failure};
 use axum::http::StatusCode;
 use serde::de::DeserializeOwned;
@@ -40,8 +41,7 @@ pub(super) fn with_consistency(request: &ClientRequest, consistency: Consistency
         Consistency::Lease => "lease",
         Consistency::Local => "local",
     };
-    let separator = if request.path.contains('?') { '&' } else { '?' };
-    ClientRequest::get(format!("{}{separator}consistency={level}", request.path))
+    with_param(ClientRequest::get(request.path.clone()), "consistency", Some(level))
 }
 
 #[cfg(test)]
