@@ -79,7 +79,10 @@ impl Deployment {
     fn holm(&self, id: u64, line: &str) -> Command {
         let mut holm = command("env", &self.localize(id, &self.variables));
         holm.arg(PROGRAM).args(self.localize(id, line).split(' '));
-        holm.current_dir(self.cluster.directory()).env("HOLM_AUTH", "off");
+        holm.current_dir(self.cluster.directory());
+        if line.starts_with("join") {
+            holm.env("HOLM_AUTH", "off");
+        }
         holm
     }
 

@@ -220,6 +220,9 @@ settings! {
         /// Require HTTP client certificates signed by a CA in this file (PEM)
         #[arg(value_name = "FILE")]
         tls_client_ca: Option<PathBuf>;
+        /// Serve all clients without authentication; contradicts tokens and client certificates
+        #[arg(value_name = "off", hide_possible_values = true)]
+        auth: Option<Off>;
         /// Maximum concurrent HTTP connections
         #[arg(value_name = "N")]
         http_connections_max: Option<usize> = 1_024 in CONNECTIONS;
@@ -284,7 +287,6 @@ settings! {
 
     file only {
         insecure: bool;
-        auth: Option<Off>;
         tls: Option<Off>;
         http_origins: Vec<String>;
         tokens: Vec<FileToken>;

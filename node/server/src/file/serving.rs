@@ -79,7 +79,7 @@ fn check_access(settings: &Settings, tokens: &Tokens) -> Result<(), FileError> {
         Some(Off::Off) if has_auth => {
             let other = if needs_certificate { "tls_client_ca" } else { "[[tokens]]" };
             let problem = format!("contradicts {other}, which enables authentication");
-            Err(FileError::new("auth", problem, "remove one of the two"))
+            Err(FileError::new("auth", problem, "remove one of the two, or unset HOLM_AUTH"))
         }
         None if !has_auth => {
             let problem = "there is no token, so anyone who can connect could read and change all \

@@ -51,8 +51,12 @@ fn member_without_a_token_starts_only_after_the_step_in_its_error() {
         cluster.holm(1, &format!("serve --config node1/holm.toml {flag}")).fails(2, step);
     }
 
+    let mut check_open = cluster.holm(1, "serve --config node1/holm.toml --check");
+    check_open.env("HOLM_AUTH", "off").ok();
+
     let entry = holm(step).current_dir(cluster.path("node1")).ok();
     cluster.configure(1, &(old_config + &entry));
+    check_open.fails(2, "contradicts [[tokens]]");
     cluster.launch_all(holm::config::Start::Bootstrap);
     cluster.holm(1, "kv put a b").ok();
 }

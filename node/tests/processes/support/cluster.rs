@@ -179,7 +179,9 @@ impl TestCluster {
     pub(crate) fn holm(&self, id: u64, line: &str) -> Command {
         let mut holm = command(&self.program, line);
         holm.current_dir(self.directory()).env("HOLM_ENDPOINT", self.endpoint(id).to_string());
-        holm.env("HOLM_AUTH", "off");
+        if line.starts_with("init") || line.starts_with("join") {
+            holm.env("HOLM_AUTH", "off");
+        }
 
         let is_offline = OFFLINE_COMMANDS.iter().any(|name| line.starts_with(name));
         if !is_offline && !line.contains("--timeout") {

@@ -14,6 +14,7 @@ pub enum Memory {
 
 /// The value of a setting whose only valid value is `"off"`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
+#[cfg_attr(feature = "clap", derive(clap::ValueEnum))]
 #[serde(rename_all = "lowercase")]
 #[allow(missing_docs, reason = "see the configuration reference")]
 pub enum Off {
