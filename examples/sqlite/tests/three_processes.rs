@@ -259,8 +259,11 @@ fn stock_binary_operates_imported_database() {
 
     members.clear();
     init(directory, "new", 1000);
-    holm("restore saved --config new/node1/holm.toml", (0, "restored"));
-    assert_eq!(start("new", 1).retry(COUNT), counted(5001));
+    let restore = "restore saved --config new/node1/holm.toml --config new/node2/holm.toml \
+                   --config new/node3/holm.toml";
+    holm(restore, (0, "restored"));
+    members.extend([1, 2, 3].map(|id| start("new", id)));
+    assert_eq!(members[0].retry(COUNT), counted(5001));
     let restored = open("new/node1/db.sqlite");
     assert_eq!(restored.pragma_query_value(None, "user_version", |row| row.get(0)), Ok(7));
 }
