@@ -1,4 +1,4 @@
-//! The text of errors, [`ErrorMessage`].
+//! The text of errors, [`ErrorMessage`], and the macros that expose it on an error type.
 
 use std::fmt;
 
@@ -31,6 +31,27 @@ impl fmt::Display for ErrorMessage {
         }
         Ok(())
     }
+}
+
+/// Implements the public methods `detail` and `hint` for an error type that has a method `message`,
+/// which returns an [`ErrorMessage`].
+#[macro_export]
+macro_rules! detail_and_hint {
+    ($error:ident) => {
+        impl $error {
+            /// Returns the description of the problem, without the [hint](Self::hint).
+            #[must_use]
+            pub fn detail(&self) -> String {
+                self.message().detail
+            }
+
+            /// Returns a suggested fix, if there is one. `Display` appends the hint to the detail.
+            #[must_use]
+            pub fn hint(&self) -> Option<String> {
+                self.message().hint
+            }
+        }
+    };
 }
 
 /// Implements `Debug` for an error enum as the variant's name and the message. An error that `?`

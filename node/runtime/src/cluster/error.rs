@@ -180,6 +180,8 @@ pub enum Outcome {
     Applied,
 }
 
+holm_state::detail_and_hint!(Error);
+
 impl Error {
     /// Returns whether the failed call has taken effect. The result says nothing about earlier
     /// calls with the same idempotency key. A read never has an effect, whatever the result.
@@ -242,18 +244,6 @@ impl Error {
             *type_name = Some(name);
         }
         self
-    }
-
-    /// Returns the description of the problem, without the [hint](Self::hint).
-    #[must_use]
-    pub fn detail(&self) -> String {
-        self.message().detail
-    }
-
-    /// Returns a suggested fix, if there is one. `Display` appends the hint to the detail.
-    #[must_use]
-    pub fn hint(&self) -> Option<String> {
-        self.message().hint
     }
 
     /// Returns the description of the error and its suggested fix, as separate texts.

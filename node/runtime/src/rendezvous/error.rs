@@ -41,19 +41,9 @@ pub enum ClaimError {
     Node(#[from] Error),
 }
 
+holm_state::detail_and_hint!(ClaimError);
+
 impl ClaimError {
-    /// Returns the description of the problem, without the [hint](Self::hint).
-    #[must_use]
-    pub fn detail(&self) -> String {
-        self.message().detail
-    }
-
-    /// Returns a suggested fix, if there is one. `Display` appends the hint to the detail.
-    #[must_use]
-    pub fn hint(&self) -> Option<String> {
-        self.message().hint
-    }
-
     /// Returns the description of the error and its suggested fix, as separate texts.
     fn message(&self) -> ErrorMessage {
         match self {

@@ -88,6 +88,8 @@ holm_state::debug_with_message!(
     SessionError: NoSecret, Name, Domain, Time, SubjectsFull, UnknownKey; wrappers: Node
 );
 
+holm_state::detail_and_hint!(SessionError);
+
 impl SessionError {
     /// Returns whether the request may have taken effect, as [`Error::outcome`] does.
     #[must_use]
@@ -96,18 +98,6 @@ impl SessionError {
             Self::Node(error) => error.outcome(),
             _ => Outcome::NoEffect,
         }
-    }
-
-    /// Returns the description of the problem, without the [hint](Self::hint).
-    #[must_use]
-    pub fn detail(&self) -> String {
-        self.message().detail
-    }
-
-    /// Returns a suggested fix, if there is one. `Display` appends the hint to the detail.
-    #[must_use]
-    pub fn hint(&self) -> Option<String> {
-        self.message().hint
     }
 
     /// Returns the description of the error and its suggested fix, as separate texts.

@@ -101,19 +101,9 @@ pub enum CourierError {
     },
 }
 
+holm_state::detail_and_hint!(CourierError);
+
 impl CourierError {
-    /// Returns the description of the problem, without the [hint](Self::hint).
-    #[must_use]
-    pub fn detail(&self) -> String {
-        self.message().detail
-    }
-
-    /// Returns a suggested fix, if there is one. `Display` appends the hint to the detail.
-    #[must_use]
-    pub fn hint(&self) -> Option<String> {
-        self.message().hint
-    }
-
     /// Returns the description of the error, with a hint for fixing it. In the hints, "there" is
     /// the remote cluster, and a "reset" replaces the keys imported from it.
     fn message(&self) -> ErrorMessage {
@@ -187,9 +177,7 @@ impl CourierError {
         };
         ErrorMessage::new(detail, hint)
     }
-}
 
-impl CourierError {
     /// Returns the error for a bundle that no correct sender would export.
     pub(super) fn malformed(defect: &str) -> Self {
         Self::Invalid { why: format!("the bundle has {defect}") }
