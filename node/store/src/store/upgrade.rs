@@ -45,6 +45,78 @@ impl Store {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use holm_state::codec;
+
+    /// Applies an entry to an empty store as a member does. Returns the encoded reply or the reason
+    /// to stop, and the store.
+    fn apply(entry: &[u8]) -> (Result<Vec<u8>, String>, Store) {
+        let mut store = Store::default();
+        let reply = if Store::is_extension(entry) {
+            store.apply_extension(entry, Index(1))
+        } else {
+            let reply = store.apply_encoded(entry).map_err(|error| error.to_string());
+            reply.and_then(|reply| codec::encode(&reply, Vec::new()))
+        };
+        (reply, store)
+    }
+
+    /// Members of two releases apply the same log, so no row may change.
+    #[test]
+    fn edge_cases_apply_as_in_0_1_6() {
+        use Extension::{Changes, Checkpoints, CounterDeletion, Couriers, None};
+
+        let reply = |bytes: &[u8]| Ok(bytes.to_vec());
+        let truncated = || Err(postcard::Error::DeserializeUnexpectedEnd.to_string());
+        let no_variant = || Err(postcard::Error::SerdeDeCustom.to_string());
+        let not_text = || Err(postcard::Error::DeserializeBadUtf8.to_string());
+        let too_long = || Err("bytes are left over".to_owned());
+        let unknown = || Err("unknown command from a later version".to_owned());
+        let too_new = || Err(decode_extension(0xff).unwrap_err());
+
+        // Each row has an entry and its result, and then the store's extension and revision.
+        for (entry, result, extension, revision) in [
+            // A plain command may have trailing bytes, but its tag must be a single byte.
+            (&b""[..], truncated(), None, 0),
+            (b"\x00\x01k\x02", reply(&[0, 2]), None, 0),
+            (b"\x01\x01k\x01v\x00", reply(&[2, 1]), None, 1),
+            (b"\x01\x01k\x01v\x00?", reply(&[2, 1]), None, 1),
+            (b"\x02\x01k\x00", reply(&[5]), None, 0),
+            (b"\x81\x00\x01k\x01v\x00", unknown(), None, 0),
+            (b"\x7f", unknown(), None, 0),
+            // Changes and courier steps.
+            (b"\x03", truncated(), None, 0),
+            (b"\x03\x00\x01\x01k\x01v\x00\x00", reply(&[0, 1]), Changes, 1),
+            (b"\x03\x00\x01\x01k\x01v\x00\x00?", too_long(), None, 0),
+            (b"\x04", truncated(), None, 0),
+            (b"\x04\x7f", no_variant(), None, 0),
+            // Upgrades take effect one by one, even if the rest of the entry is invalid.
+            (b"\x05", unknown(), None, 0),
+            (b"\x05\x00", reply(&[]), None, 0),
+            (b"\x05\x03", reply(&[]), Checkpoints, 0),
+            (b"\x05\x03\x05", unknown(), Checkpoints, 0),
+            (b"\x05\x04\x05\x01", reply(&[]), CounterDeletion, 0),
+            (b"\x05\x02\x05\xff\x05\x03", too_new(), Couriers, 0),
+            (b"\x05\xff\x03\x00\x01\x01k\x01v\x00\x00", too_new(), None, 0),
+            (b"\x05\x01\x05\x03\x03\x00\x01\x01k\x01v\x00\x00", reply(&[0, 1]), Checkpoints, 1),
+            (b"\x05\x03\x01\x01k\x01v\x00", unknown(), Checkpoints, 0),
+            (b"\x05\x03\x04", truncated(), Checkpoints, 0),
+            // The variant of an edit is a varint, which may be padded.
+            (b"\x06", truncated(), None, 0),
+            (b"\x06\x7f", no_variant(), None, 0),
+            (b"\x06\x00\x00\x01\x01k\x01v\x00\x00\x00\x00", reply(&[0, 1, 0]), Changes, 1),
+            (b"\x06\x01\x01k\x05\x00", reply(&[2]), None, 0),
+            (b"\x06\x02\x01k", reply(&[0]), CounterDeletion, 0),
+            (b"\x06\x82\x00\x01k", reply(&[0]), CounterDeletion, 0),
+            (b"\x06\x02\x01k?", too_long(), None, 0),
+            (b"\x06\x02\x01\xff", not_text(), None, 0),
+            (b"\x06\x03", truncated(), None, 0),
+            (b"\x06\x03\x00", reply(&[0]), CounterDeletion, 0),
+        ] {
+            let (actual, store) = apply(entry);
+            assert_eq!(actual, result, "{entry:?}");
+            assert_eq!((store.extension(), store.revision()), (extension, revision), "{entry:?}");
+        }
+    }
 
     #[test]
     fn nested_upgrades_need_no_deep_stack() {
