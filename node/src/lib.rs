@@ -331,7 +331,7 @@ pub mod join {
 
     #[doc(inline)]
     pub use holm_runtime::join::{
-        JoinError, JoinOptions, JoinTicket, ParseJoinTicketError, join, join_as,
+        JoinError, JoinOptions, JoinTicket, ParseJoinTicketError, TicketKind, join, join_as,
     };
 }
 

@@ -216,7 +216,7 @@ pub enum VerifyLog {
 }
 
 /// The behavior of a member whose storage is empty. A service that always starts with the same
-/// configuration uses [`Node::open_or_form`](crate::Node::open_or_form) instead.
+/// configuration uses [`form_if_new`](crate::NodeBuilder::form_if_new) instead.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Start {
     /// Waits to be added to an existing cluster, and does not vote until then.

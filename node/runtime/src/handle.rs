@@ -45,7 +45,6 @@ use crate::handle::read::ReadOptions;
 use crate::handle::writes::client::Client;
 use crate::health::fault_tolerance::FaultTolerance;
 use crate::health::status::Status;
-use crate::health::witness::WitnessStatus;
 use crate::state::envelope::Body;
 use crate::state::reply::Applied;
 use bytes::Bytes;
@@ -229,12 +228,6 @@ impl<S: StateMachine> Node<S> {
         self.handle.is_witness()
     }
 
-    /// Returns the state of the cluster's witness, or `None` if the cluster has no witness.
-    #[must_use]
-    pub fn witness(&self) -> Option<WitnessStatus> {
-        self.handle.witness()
-    }
-
     /// Returns which losses of a member or a site the cluster would survive now, or `None` while
     /// this member has no leader. A follower knows the progress from the leader's reports, and
     /// a silent failure shows only once the link has timed out.
@@ -243,15 +236,8 @@ impl<S: StateMachine> Node<S> {
         self.handle.fault_tolerance()
     }
 
-    /// Returns the default timeout of proposals and reads through this handle, as configured.
-    /// [`timeouts`](Self::timeouts) has the value in effect on long links.
-    #[must_use]
-    pub const fn request_timeout(&self) -> Duration {
-        self.handle.request_timeout()
-    }
-
-    /// Returns a handle to the same member with a different default
-    /// [`request_timeout`](Self::request_timeout).
+    /// Returns a handle to the same member, whose requests have this timeout instead of
+    /// [`Config::request_timeout`](crate::Config::request_timeout). It does not grow on long links.
     #[must_use]
     pub fn with_request_timeout(&self, request_timeout: Duration) -> Self {
         self.handle.with_request_timeout(request_timeout).into_node()
@@ -315,13 +301,6 @@ impl<S: StateMachine> Node<S> {
     #[must_use]
     pub fn metrics(&self) -> Metrics {
         self.handle.metrics()
-    }
-
-    /// Returns how often this member has detected corruption since it was opened, by file kind:
-    /// `log` or `snapshot`.
-    #[must_use]
-    pub fn corruptions(&self) -> Vec<(&'static str, u64)> {
-        self.handle.corruptions()
     }
 
     /// Returns the placement, which assigns application keys to members by rendezvous hashing. The

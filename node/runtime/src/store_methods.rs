@@ -13,7 +13,6 @@ use holm_raft_core::bug;
 use holm_state::codec;
 use holm_state::digest::digest;
 use holm_state::extension::Extension;
-use holm_state::usage::StoreUsage;
 use holm_store::courier_state::error::CourierError;
 use holm_store::courier_state::{Step, StepReply};
 use holm_store::store::{Change, Changed, Store, remote, upgrade};
@@ -35,13 +34,6 @@ impl NodeBuilder<Store> {
 }
 
 impl Node<Store> {
-    /// Returns the size of the store as applied on this member, and the limit that this member
-    /// enforces. See [`NodeBuilder::store_bytes_max`].
-    #[must_use]
-    pub fn store_usage(&self) -> StoreUsage {
-        self.handle.system.capacity.usage()
-    }
-
     /// Changes several keys atomically, and waits until this member has applied the change.
     ///
     /// # Errors

@@ -50,7 +50,7 @@ impl StoreLimit {
             let (bytes, cause) = self.memory_limit(node, slots);
             self.update_disk_limit(node);
             node.handle().set_store_limits(bytes, cause, self.disk_bytes);
-            self.limit_connections(slots, node.store_usage().bytes);
+            self.limit_connections(slots, node.handle().store_usage().bytes);
 
             // Only commits make the store and the log grow.
             tokio::select! {
@@ -82,8 +82,10 @@ impl StoreLimit {
     /// Samples the memory in use. Returns the lower of the configured limit and of what the
     /// memory allows, in bytes, with its cause.
     fn memory_limit(&mut self, node: &Node<Store>, slots: &Slots) -> (u64, LimitCause) {
-        let pressure_limit =
-            self.memory.as_mut().and_then(|memory| memory.sample(node.store_usage().bytes));
+        let pressure_limit = self
+            .memory
+            .as_mut()
+            .and_then(|memory| memory.sample(node.handle().store_usage().bytes));
         let planned_limit = self.plan.store_bytes_max(slots.connection_count());
         let memory_limit = pressure_limit.into_iter().chain(planned_limit).min();
 

@@ -92,7 +92,7 @@ fn stalled_state_machine_is_reported() {
     let server = RUNTIME.spawn(async move { admin.serve(&served).await });
     cluster.json(1, &request("GET /v1/members"));
     let hang = move |_: &_| tokio::task::block_in_place(|| blocked.recv());
-    RUNTIME.spawn(async move { reader.read_within(WAIT_TIMEOUT, hang).await });
+    RUNTIME.spawn(async move { reader.with_request_timeout(WAIT_TIMEOUT).read(hang).await });
     cluster.wait_for_status(1, |status| status.members[0].last_error.is_some());
     for line in ["GET /health/ready", "GET /v1/backup"] {
         let (request, timeout) = (request(line), Duration::from_secs(5));

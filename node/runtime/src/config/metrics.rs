@@ -40,6 +40,7 @@ pub struct Distribution {
 
 /// A snapshot of a node's counters and histograms, accumulated since the node was opened.
 #[derive(Clone, Debug, PartialEq, Eq, serde::Serialize)]
+#[non_exhaustive]
 pub struct Metrics {
     /// The number of times that the node has learned of a new leader.
     pub leader_changes: u64,
@@ -54,6 +55,9 @@ pub struct Metrics {
     /// The number of times that this member has refused a user session, a single-use ticket or a
     /// claim (a lease on a key), under the keys `session`, `ticket` and `claim`.
     pub refused: BTreeMap<&'static str, u64>,
+    /// The number of times that this member has detected corruption in its files, under the keys
+    /// `log` and `snapshot`.
+    pub corruptions: BTreeMap<&'static str, u64>,
     /// The duration of each iteration of the driver's event loop, excluding idle time, in
     /// microseconds.
     pub turns: Distribution,
@@ -159,12 +163,6 @@ impl MetricsRecorder {
         self.corruptions[file as usize].fetch_add(1, Ordering::Relaxed);
     }
 
-    /// Returns the number of corruptions found, by kind of file.
-    pub(crate) fn corruptions(&self) -> [(&'static str, u64); 2] {
-        [("log", CorruptFile::Log), ("snapshot", CorruptFile::Snapshot)]
-            .map(|(name, kind)| (name, self.corruptions[kind as usize].load(Ordering::Relaxed)))
-    }
-
     /// Records an iteration of the driver's event loop that ends now.
     pub(crate) fn record_iteration(&self, started_at: Instant, inputs: usize) {
         self.iterations.add_duration(started_at.elapsed());
@@ -256,6 +254,10 @@ impl MetricsRecorder {
                 .zip(self.refused.each_ref().map(count))
                 .map(|(kind, count)| (kind.name(), count))
                 .collect(),
+            corruptions: BTreeMap::from([
+                ("log", count(&self.corruptions[CorruptFile::Log as usize])),
+                ("snapshot", count(&self.corruptions[CorruptFile::Snapshot as usize])),
+            ]),
             // A turn is one iteration of the driver's event loop.
             turns: self.iterations.snapshot(),
             turn_inputs: self.iteration_inputs.snapshot(),

@@ -107,15 +107,6 @@ impl<S: StateMachine> Node<S> {
         Self::builder(config).open(state).await
     }
 
-    /// Starts a member, and forms the cluster if the member belongs to none yet. Shorthand for
-    /// [`NodeBuilder::form_if_new`].
-    ///
-    /// # Errors
-    /// As for [`NodeBuilder::open`].
-    pub async fn open_or_form(config: Config, state: S) -> Result<Self, OpenError> {
-        Self::builder(config).form_if_new(true).open(state).await
-    }
-
     /// Starts a member with a custom disk, clock, entropy source or network. Shorthand for
     /// [`NodeBuilder::environment`].
     ///
@@ -225,7 +216,7 @@ impl<S: StateMachine> NodeBuilder<S> {
     /// If `true`, the member adapts its timeouts and its in-flight windows to the measured round
     /// trips and rates. The election timeout in effect is then four times the round-trip time to a
     /// quorum, at least [`Config::election_ticks`], and otherwise at most 10 s. Leases depend only
-    /// on the configured value. [`Node::timeouts`] returns the values in effect. Default: `true`.
+    /// on the configured value. [`Node::report`] has the values in effect. Default: `true`.
     pub fn adaptive_timeouts(mut self, adaptive_timeouts: bool) -> Self {
         self.options.driver_options.adaptive_timeouts = adaptive_timeouts;
         self

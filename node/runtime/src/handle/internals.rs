@@ -20,7 +20,7 @@ use crate::state::system::{Command, SharedState};
 use bytes::Bytes;
 use holm_raft_core::{Index, bug};
 use holm_state::digest;
-use holm_state::usage::LimitCause;
+use holm_state::usage::{LimitCause, StoreUsage};
 use holm_transport::Secret;
 use orion::hazardous::aead::xchacha20poly1305::{Nonce, SecretKey, XChaCha20Poly1305};
 
@@ -62,6 +62,11 @@ impl Handle {
     pub fn set_store_limits(&self, bytes: u64, cause: LimitCause, disk_bytes: Option<u64>) {
         let own = MemberLimits { memory: Some((bytes, cause)), disk_bytes };
         self.system.capacity.learn_limits([(self.id(), own)].into(), [].into());
+    }
+
+    /// Returns the `store` of the [report](Self::report), without copying the rest.
+    pub fn store_usage(&self) -> StoreUsage {
+        self.system.capacity.usage()
     }
 
     /// Returns the latest measurement of the member's disk.

@@ -2,9 +2,8 @@
 //!
 //! Call [`Node::invite`] on any member to get a [`JoinTicket`]. The new member needs that ticket,
 //! the cluster's secret and the address of one member, and calls [`join`] to request admission. The
-//! new member starts as a learner and is promoted to voter once it has caught up. With a ticket
-//! from [`Node::invite_learner`], the new member stays a learner. With a ticket from
-//! [`Node::invite_witness`], the new member is the witness.
+//! new member starts as a learner and is promoted to voter once it has caught up, unless the
+//! ticket is of another [`TicketKind`].
 
 pub(super) mod access;
 mod directory;
@@ -132,79 +131,35 @@ impl<S: StateMachine> Node<S> {
         node: Option<u64>,
         ttl: Duration,
     ) -> Result<JoinTicket, TicketError> {
-        self.handle.invite(node, ttl).await
+        self.invite_as(TicketKind::Voter, node, ttl).await
     }
 
-    /// Like [`invite`](Self::invite), but the new member stays a learner until it is
-    /// [promoted](crate::members::Change::Promote). A learner serves reads and forwards writes like
-    /// any member, but does not count towards a quorum, so it may be offline for any time. If the
-    /// new member replaces a voter, that voter is demoted first.
+    /// Like [`invite`](Self::invite), for a new member of this `kind`, such as a learner.
     ///
     /// # Errors
     /// As for [`invite`](Self::invite).
-    pub async fn invite_learner(
+    pub async fn invite_as(
         &self,
+        kind: TicketKind,
         node: Option<u64>,
         ttl: Duration,
     ) -> Result<JoinTicket, TicketError> {
-        self.handle.invite_learner(node, ttl).await
-    }
-
-    /// Like [`invite`](Self::invite), but the new member is the cluster's witness, which relays and
-    /// votes, and never receives a command. The ticket can't admit a member that holds data. To
-    /// replace the witness, pass its id. The join is refused if `node` is a data member, if another
-    /// member is the witness, or if it would change the key of the only relay between the sites.
-    ///
-    /// [`join`] must reach a data member. If the witness's machine can't, call `join` at one of the
-    /// sites, and then move the storage and the key to that machine.
-    ///
-    /// # Errors
-    /// As for [`invite`](Self::invite).
-    pub async fn invite_witness(
-        &self,
-        node: Option<u64>,
-        ttl: Duration,
-    ) -> Result<JoinTicket, TicketError> {
-        self.handle.invite_witness(node, ttl).await
+        self.handle.invite_as(kind, node, ttl).await
     }
 }
 
 impl Handle {
-    /// Implements [`Node::invite`].
-    pub async fn invite(
-        &self,
-        node: Option<u64>,
-        ttl: Duration,
-    ) -> Result<JoinTicket, TicketError> {
-        self.issue_join_ticket(node, ttl, TicketKind::Voter).await
-    }
-
-    /// Implements [`Node::invite_learner`].
-    pub async fn invite_learner(
-        &self,
-        node: Option<u64>,
-        ttl: Duration,
-    ) -> Result<JoinTicket, TicketError> {
-        bug!(LearnerTicketGrantsVote => return self.invite(node, ttl).await);
-        self.issue_join_ticket(node, ttl, TicketKind::Learner).await
-    }
-
-    /// Implements [`Node::invite_witness`].
-    pub async fn invite_witness(
-        &self,
-        node: Option<u64>,
-        ttl: Duration,
-    ) -> Result<JoinTicket, TicketError> {
-        self.issue_join_ticket(node, ttl, TicketKind::Witness).await
-    }
-
     /// Issues a ticket for a member of this `kind`, with the id `node` or else the next free id.
-    async fn issue_join_ticket(
+    pub async fn invite_as(
         &self,
+        mut kind: TicketKind,
         node: Option<u64>,
         ttl: Duration,
-        kind: TicketKind,
     ) -> Result<JoinTicket, TicketError> {
+        bug!(LearnerTicketGrantsVote => if kind == TicketKind::Learner {
+            kind = TicketKind::Voter;
+        });
+
         let tickets = self.tickets(JOIN_PURPOSE);
         let mut ticket = Ticket::generate(&*self.entropy);
         ticket.require_encryption();
@@ -280,11 +235,21 @@ impl Handle {
     }
 }
 
-/// The kind of member that a join ticket admits.
+/// The kind of member that a join ticket admits. See [`Node::invite_as`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum TicketKind {
+#[non_exhaustive]
+pub enum TicketKind {
+    /// A member that holds data, and is promoted to voter once it has caught up.
     Voter,
+    /// A member that stays a learner until it is [promoted](crate::members::Change::Promote). A
+    /// learner serves reads and forwards writes like any member, but does not count towards a
+    /// quorum, so it may be offline for any time. If the new member replaces a voter, that voter is
+    /// demoted first.
     Learner,
+    /// The cluster's witness, which relays and votes, and never receives a command. The ticket
+    /// can't admit a member that holds data. To replace the witness, invite its id. The join is
+    /// refused if the id is that of a data member, if another member is the witness, or if it would
+    /// change the key of the only relay between the sites.
     Witness,
 }
 

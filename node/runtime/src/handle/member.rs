@@ -121,7 +121,7 @@ impl Handle {
         self.settings.is_witness
     }
 
-    /// Implements [`Node::witness`].
+    /// Returns the `witness` of the [report](Self::report), without copying the rest.
     pub fn witness(&self) -> Option<WitnessStatus> {
         self.report.read().witness
     }
@@ -138,7 +138,8 @@ impl Handle {
         if self.is_witness() { Err(Error::Witness) } else { Ok(()) }
     }
 
-    /// Implements [`Node::request_timeout`].
+    /// Returns this handle's timeout as configured. [`default_timeout`](Self::default_timeout) has
+    /// the value in effect on long links.
     pub const fn request_timeout(&self) -> Duration {
         self.settings.request_timeout
     }
@@ -189,11 +190,6 @@ impl Handle {
     /// Implements [`Node::metrics`].
     pub fn metrics(&self) -> Metrics {
         self.metrics.snapshot()
-    }
-
-    /// Implements [`Node::corruptions`].
-    pub fn corruptions(&self) -> Vec<(&'static str, u64)> {
-        self.metrics.corruptions().to_vec()
     }
 
     /// Implements [`Node::placement`].

@@ -96,19 +96,6 @@ impl<S: StateMachine> Node<S> {
         self.read_with(options, read).await.map(|result| result.value)
     }
 
-    /// Like [`read`](Self::read), with a custom timeout.
-    ///
-    /// # Errors
-    /// As for [`read`](Self::read).
-    pub async fn read_within<R: Send + 'static>(
-        &self,
-        timeout: Duration,
-        read: impl FnOnce(&S) -> R + Send + 'static,
-    ) -> Result<R, Error> {
-        let options = ReadOptions { timeout: Some(timeout), ..ReadOptions::default() };
-        self.read_with(options, read).await.map(|result| result.value)
-    }
-
     /// Performs a lease read (Raft thesis §6.4.1). A leader with a valid lease serves the read
     /// without a network round trip. In all other cases this method behaves like
     /// [`read`](Self::read). The read is linearizable as long as no clock in the cluster runs more

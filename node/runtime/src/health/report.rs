@@ -76,7 +76,8 @@ pub struct MemberReport {
     /// The state machine, unless the member is a witness.
     #[serde(flatten)]
     pub state: Option<StateReport>,
-    /// The size of the built-in store, if the member runs it.
+    /// The size of the built-in store as applied on the member, and the
+    /// [limit](crate::NodeBuilder::store_bytes_max) that it enforces, if the member runs the store.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub store: Option<StoreUsage>,
     /// The timeouts in effect.

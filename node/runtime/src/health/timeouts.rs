@@ -2,7 +2,8 @@
 
 use serde::{Deserialize, Serialize};
 
-/// The timeouts that a member has in effect. Returned by [`Node::timeouts`](crate::Node::timeouts).
+/// The timeouts that a member has in effect, and the round-trip times that they follow. Part of
+/// its [report](crate::Node::report), and updated every ten ticks.
 ///
 /// The formulas below apply to adaptive timeouts, and R stands for `round_trip_ms`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -3,8 +3,8 @@
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
-/// The state of the [witness](crate::topology::Member::witness) according to the leader. Returned
-/// by [`Node::witness`](crate::Node::witness).
+/// The state of the [witness](crate::topology::Member::witness) according to the leader. Part of
+/// each member's [report](crate::Node::report).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct WitnessStatus {

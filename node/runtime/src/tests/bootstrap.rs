@@ -124,11 +124,9 @@ async fn sole_founder_listens_outside_request_timeouts() {
     let founder = open_sole_founder(&cluster, Start::Join).await.with_request_timeout(SHORT);
     let client = founder.client();
 
-    let (proposed, in_session, read) = tokio::join!(
-        founder.propose(1),
-        client.propose_within(SHORT, 1),
-        founder.read_within(SHORT, |_| ()),
-    );
+    let impatient = founder.with_request_timeout(SHORT);
+    let (proposed, in_session, read) =
+        tokio::join!(founder.propose(1), client.propose_within(SHORT, 1), impatient.read(|_| ()),);
     assert_eq!([proposed.err(), in_session.err(), read.err()], [None, None, None]);
 }
 

@@ -1,5 +1,5 @@
 //! Tests of clusters without hand-written files: keys and topology built in code, the directories
-//! that `Config::init` creates, and `Node::open_or_form`.
+//! that `Config::init` creates, and `form_if_new`.
 
 use crate::testing::Counter;
 use crate::topology::{Member, Topology};
@@ -29,7 +29,7 @@ async fn on_free_ports(configs: &mut [Config]) {
 async fn open_all(configs: Vec<Config>) -> Vec<Node<Counter>> {
     let mut nodes = Vec::new();
     for config in configs {
-        nodes.push(Node::open_or_form(config, Counter::default()).await.unwrap());
+        nodes.push(Node::builder(config).form_if_new(true).open(Counter::default()).await.unwrap());
     }
     nodes
 }

@@ -78,7 +78,7 @@ async fn waiting_subscription_does_not_keep_member_running() {
     let status = cluster[1].status();
 
     let mut events = cluster[1].subscribe(|feed| &feed.0, 1).unwrap();
-    assert!(timeout(cluster[1].request_timeout() / 2, events.next()).await.is_err());
+    assert!(timeout(cluster[1].handle.request_timeout() / 2, events.next()).await.is_err());
 
     drop(cluster.take(1));
     wait_until(async || status.borrow().stopped.is_some()).await;

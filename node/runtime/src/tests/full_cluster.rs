@@ -60,7 +60,8 @@ async fn reads_resume_after_any_restart() {
         }
 
         for node in cluster.nodes() {
-            assert_eq!(node.read_within(PERIOD, |_| ()).await, Ok(()), "{count} have restarted");
+            let result = node.with_request_timeout(PERIOD).read(|_| ()).await;
+            assert_eq!(result, Ok(()), "{count} have restarted");
         }
     }
 }

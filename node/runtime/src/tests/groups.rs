@@ -46,7 +46,8 @@ async fn each_read_has_its_own_deadline() {
 
     let started_at = Instant::now();
     let wait = async |millis| {
-        cluster[1].read_within(Duration::from_millis(millis), |_| ()).await.unwrap_err();
+        let node = cluster[1].with_request_timeout(Duration::from_millis(millis));
+        node.read(|_| ()).await.unwrap_err();
         started_at.elapsed().as_millis()
     };
     assert_eq!(tokio::join!(wait(70), wait(3), wait(900)), (70, 3, 900));

@@ -1,7 +1,7 @@
 //! Members that join as learners: quorums, the first use of a feature, store limits, and idling.
 
 use crate::handle::NodeInternals;
-use crate::join::join;
+use crate::join::{TicketKind, join};
 use crate::members::{Change, MemberRole};
 use crate::store::{self, Store};
 use crate::testing::{Cluster, Medium, TIMEOUT, wait_for_status, wait_until};
@@ -19,7 +19,7 @@ async fn start_hub() -> Cluster<Store> {
 
 /// Admits a learner that only dials, without starting it, and returns its id.
 async fn admit_learner(cluster: &mut Cluster<Store>, id: Option<u64>) -> u64 {
-    let ticket = cluster[1].invite_learner(id, TIMEOUT).await.unwrap();
+    let ticket = cluster[1].invite_as(TicketKind::Learner, id, TIMEOUT).await.unwrap();
     let id = ticket.node;
     *cluster.add_machine(id, Medium::Simulated) = Member::new(id, "edge", None);
     let mut config = cluster.config(id);
@@ -66,7 +66,7 @@ async fn learner_ticket_demotes_replaced_member() {
     admit_learner(&mut cluster, Some(2)).await;
     assert_eq!(roles(&cluster).await, [MemberRole::Voter, MemberRole::Learner]);
     // An open invitation keeps its id from being assigned again.
-    cluster[1].invite_learner(Some(3), TIMEOUT).await.unwrap();
+    cluster[1].invite_as(TicketKind::Learner, Some(3), TIMEOUT).await.unwrap();
     assert_eq!(cluster[1].invite(None, TIMEOUT).await.unwrap().node, 4);
 }
 
@@ -78,15 +78,15 @@ async fn changed_limit_reaches_other_learner() {
     let (first, second) = (cluster.open(first).await, cluster.open(second).await);
     for limit in [2_000, 3_000] {
         first.handle().set_store_limits(limit, crate::store::LimitCause::MemoryPressure, None);
-        wait_until(async || second.store_usage().limit_bytes == Some(limit)).await;
+        wait_until(async || second.handle.store_usage().limit_bytes == Some(limit)).await;
     }
-    assert_eq!(second.store_usage().limit_cause, crate::store::LimitCause::MemoryPressure);
+    assert_eq!(second.handle.store_usage().limit_cause, crate::store::LimitCause::MemoryPressure);
     first.shutdown().await;
     let first = cluster.open(first.id()).await;
-    wait_until(async || second.store_usage().limit_bytes == Some(2_000)).await;
+    wait_until(async || second.handle.store_usage().limit_bytes == Some(2_000)).await;
     // An offline learner limits nobody.
     first.shutdown().await;
-    wait_until(async || second.store_usage().limit_bytes == Some(1 << 30)).await;
+    wait_until(async || second.handle.store_usage().limit_bytes == Some(1 << 30)).await;
 }
 
 #[tokio::test(start_paused = true)]

@@ -165,7 +165,7 @@ async fn restore_takes_the_place_of_the_mark() {
 
     stage(&backup, "local", &staged.config(2), &staged.env(2)).await.unwrap();
     let node = staged.open(2).await;
-    assert_eq!(node.read_within(FORMATION_TIME, |counter| counter.0).await, Ok(7));
+    assert_eq!(node.with_request_timeout(FORMATION_TIME).read(|counter| counter.0).await, Ok(7));
 }
 
 #[tokio::test(start_paused = true)]

@@ -115,6 +115,7 @@ async fn maximum_timeout_does_not_overflow() {
         Cluster::<Counter>::start_with(3, |config| config.request_timeout = Duration::MAX).await;
     let options = ProposeOptions { key: None, timeout: Some(Duration::MAX) };
     assert_eq!(cluster[1].propose_with(1, options).await.unwrap().reply, 1);
-    assert_eq!(cluster[2].read_within(Duration::MAX, |counter| counter.0).await.unwrap(), 1);
+    let patient = cluster[2].with_request_timeout(Duration::MAX);
+    assert_eq!(patient.read(|counter| counter.0).await.unwrap(), 1);
     assert_eq!(cluster[3].client().propose(1).await.unwrap().reply, 2);
 }

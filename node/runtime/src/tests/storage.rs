@@ -18,7 +18,7 @@ async fn lowest_limit_binds_every_member() {
     let limit = |id| if id == 3 { 1_000 } else { 1 << 30 };
     let cluster =
         Cluster::new(3).with_options(move |id, it| it.store_bytes_max(limit(id))).started().await;
-    wait_until(async || cluster[1].store_usage().limit_node == Some(3)).await;
+    wait_until(async || cluster[1].report().store.unwrap().limit_node == Some(3)).await;
     cluster[3].shutdown().await;
     cluster[1].client().propose(put("a", 900)).await.unwrap();
     let error = cluster[1].client().propose(put("b", 1)).await.unwrap_err();
@@ -45,7 +45,8 @@ async fn store_above_limit_opens_and_shrinks() {
         node.propose(Command::Delete { key: key.into(), expect: None }).await.unwrap();
     }
     node.propose(put("d", 1)).await.unwrap();
-    assert_eq!((node.store_usage().keys, node.store_usage().bytes), (2, 1_100));
+    let usage = node.report().store.unwrap();
+    assert_eq!((usage.keys, usage.bytes), (2, 1_100));
 }
 
 #[tokio::test(start_paused = true)]
@@ -78,10 +79,10 @@ async fn long_names_exceed_first_scratch_space() {
         node.propose(Command::Add { name: name(number), by: 1 }).await.unwrap();
     }
     node.snapshot().await.unwrap();
-    let usage = node.store_usage();
+    let usage = node.report().store.unwrap();
     node.shutdown().await;
     let node = cluster.open(1).await;
-    assert_eq!(node.store_usage(), usage);
+    assert_eq!(node.report().store.unwrap(), usage);
 }
 
 #[tokio::test(start_paused = true)]

@@ -144,7 +144,7 @@ async fn settings_apply_after_restart() {
     cluster.restart(1).await;
     cluster.restart(2).await;
     cluster.leader().await;
-    assert_eq!(cluster.restart(3).await.request_timeout(), MINUTE);
+    assert_eq!(cluster.restart(3).await.handle.request_timeout(), MINUTE);
 
     cluster.advance(MINUTE).await;
     assert_eq!(cluster.leader().await, 3);

@@ -17,16 +17,16 @@ async fn peers_learn_timeouts_and_priorities() {
         });
     cluster.open_all().await;
     let announced = || {
-        let peers = cluster[1].timeouts().peers.into_iter();
+        let peers = cluster[1].report().timeouts.peers.into_iter();
         peers
             .filter_map(|peer| peer.priority.zip(peer.base_election_timeout_ms))
             .collect::<Vec<_>>()
     };
     wait_until(async || announced().len() == 2).await;
     assert_eq!(announced(), [(20, 220), (30, 230)]);
-    let fixed = cluster[3].timeouts();
+    let fixed = cluster[3].report().timeouts;
     assert_eq!((fixed.adaptive, fixed.election_timeout_ms, fixed.heartbeat_ms), (false, 230, 30));
-    assert!(cluster[1].timeouts().adaptive);
+    assert!(cluster[1].report().timeouts.adaptive);
 }
 
 #[tokio::test(start_paused = true)]
@@ -84,7 +84,8 @@ async fn stopping_leader_respects_priorities() {
             .with_options(move |id, it| it.priority(if id == other { 0 } else { 90 }));
         let cluster = cluster.started().await;
         cluster[1].transfer(Some(1)).await.unwrap();
-        let announced = || cluster[1].timeouts().peers.iter().filter_map(|it| it.priority).count();
+        let announced =
+            || cluster[1].report().timeouts.peers.iter().filter_map(|it| it.priority).count();
         wait_until(async || announced() == 2).await;
         wait_for_status(&cluster[1], |it| it.members.iter().all(|it| it.trails == Some(0))).await;
         cluster[1].shutdown().await;

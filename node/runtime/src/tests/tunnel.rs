@@ -24,7 +24,7 @@ async fn member_joins_and_restarts_with_custom_network_and_disk() {
         let builder = NodeBuilder::join(path("node2"), &ticket, options).await.unwrap();
 
         let node = builder.open(Counter::default()).await.unwrap();
-        assert_eq!(node.read_within(TIMEOUT, |counter| counter.0).await, Ok(5));
+        assert_eq!(node.with_request_timeout(TIMEOUT).read(|counter| counter.0).await, Ok(5));
         node.shutdown().await;
     }
 

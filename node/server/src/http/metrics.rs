@@ -68,8 +68,6 @@ pub(super) struct MemberMetrics<'a> {
     pub(super) proposal_latency: &'a Distribution,
     /// The number of rejected requests and connections, by limit.
     pub(super) rejections: &'a BTreeMap<&'static str, u64>,
-    /// The number of detected corruptions, by file type.
-    pub(super) corruptions: &'a [(&'a str, u64)],
     pub(super) couriers: &'a [Summary],
 }
 
@@ -123,7 +121,7 @@ impl HttpMetrics {
             report.fault_tolerance.as_ref().map_or(&[], |tolerance| &tolerance.losses),
         );
         write_counters(&mut text, &report.status, member.node_metrics);
-        write_corruptions(&mut text, member.corruptions);
+        write_corruptions(&mut text, member.node_metrics);
         write_histograms(&mut text, member.node_metrics, member.proposal_latency);
         write_peers(&mut text, &report.status, member.node_metrics);
         write_links(&mut text, &report.status);
@@ -472,9 +470,9 @@ fn write_counters(text: &mut PrometheusWriter, status: &Status, metrics: &Metric
 }
 
 /// Appends the number of corruptions detected since the member started, by file type.
-fn write_corruptions(text: &mut PrometheusWriter, counts: &[(&str, u64)]) {
+fn write_corruptions(text: &mut PrometheusWriter, metrics: &Metrics) {
     text.family("holm_corruptions_total", "counter", "Corruption found in this member's files.");
-    for (file, count) in counts {
+    for (file, count) in &metrics.corruptions {
         text.sample(&[("file", file)], count);
     }
 }

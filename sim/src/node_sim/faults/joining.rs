@@ -11,7 +11,7 @@ use crate::node_sim::world::any_node::with_node;
 use crate::node_sim::world::member::Member;
 use crate::node_sim::world::process::Invitation;
 use holm_raft_core::MemberRole;
-use holm_runtime::join::{JoinError, join};
+use holm_runtime::join::{JoinError, TicketKind, join};
 use holm_runtime::members::{Change, Promotion};
 use std::ops::RangeInclusive;
 use std::time::Duration;
@@ -100,10 +100,11 @@ impl Nemesis {
 
         let issued_at_index = configurations::latest_committed().index;
         let issuer = self.any_node()?;
+        let id = Some(node);
         let ticket = with_node!(issuer, issuer => match votes {
-            _ if is_witness(node) => issuer.invite_witness(Some(node), TICKET_TTL).await,
-            Promotion::OnceCaughtUp => issuer.invite(Some(node), TICKET_TTL).await,
-            Promotion::WhenPromoted => issuer.invite_learner(Some(node), TICKET_TTL).await,
+            _ if is_witness(node) => issuer.invite_as(TicketKind::Witness, id, TICKET_TTL).await,
+            Promotion::OnceCaughtUp => issuer.invite(id, TICKET_TTL).await,
+            Promotion::WhenPromoted => issuer.invite_as(TicketKind::Learner, id, TICKET_TTL).await,
         });
 
         match ticket {

@@ -334,8 +334,8 @@ impl Nemesis {
             .filter(|member| voters.contains(&member.node))
             .filter_map(|member| member.host.state.handle());
 
-        let millis =
-            nodes.map(|node| with_node!(node, node => node.timeouts().election_timeout_ms));
+        let millis = nodes
+            .map(|node| with_node!(node, node => node.handle().timeouts().election_timeout_ms));
         1_000 * millis.max().unwrap_or(0)
     }
 }

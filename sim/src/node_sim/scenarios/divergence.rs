@@ -171,7 +171,8 @@ async fn roll_back(
     restart_all(second);
     sleep(timeout(nemesis) / 4).await;
     for node in quorum.iter().filter_map(|member| member.running()) {
-        if node.read_within(read_timeout(nemesis), has_lost_commands).await.ok() == Some(false) {
+        let node = node.with_request_timeout(read_timeout(nemesis));
+        if node.read(has_lost_commands).await.ok() == Some(false) {
             let node = node.id();
             let reverted = reverted.node;
             let detector = detector.node;
@@ -275,7 +276,8 @@ async fn diverge(nemesis: &Nemesis, members: &[&Member], random: &mut Random) ->
         }
         sleep(poll_interval(nemesis)).await;
         let Some(node) = survivor.running() else { continue };
-        if node.read_within(read_timeout(nemesis), has_lost_commands).await.ok() == Some(true) {
+        let node = node.with_request_timeout(read_timeout(nemesis));
+        if node.read(has_lost_commands).await.ok() == Some(true) {
             return failure("serves a read from the lost history");
         }
     }

@@ -249,5 +249,6 @@ impl Nemesis {
 /// timeout.
 async fn serves_read(member: &Member) -> bool {
     let Some(node) = member.any_node() else { return false };
-    with_node!(node, node => node.read_within(member.request_timeout() / 2, |_| ()).await).is_ok()
+    let limit = member.request_timeout() / 2;
+    with_node!(node, node => node.with_request_timeout(limit).read(|_| ()).await).is_ok()
 }

@@ -22,6 +22,7 @@ use crate::node_sim::world::member::{Member, configured};
 use crate::node_sim::world::process::SHUTDOWNS;
 use crate::node_sim::world::register::Register;
 use holm_raft_core::MemberRole;
+use holm_runtime::handle::NodeInternals;
 use holm_runtime::members::{Change, ChangeOptions, Members};
 use holm_runtime::rendezvous::Affinity;
 use holm_runtime::{
@@ -71,25 +72,25 @@ impl NodeClient {
         let id = member.node;
         check_equal(id, "its id", node.id(), id);
         check_equal(id, "being a witness", node.is_witness(), false);
-        let actual = node.request_timeout();
+        let actual = node.handle().request_timeout();
         let expected = member.request_timeout();
         check_equal(id, "its timeout in ms", actual.as_millis(), expected.as_millis());
         ensure(node.random() != node.random(), NAME, || {
             format!("member {id} draws the same random number twice")
         });
 
-        let timeouts = node.timeouts();
-        let effective = timeouts.election_timeout_ms;
-        let base = timeouts.base_election_timeout_ms;
+        let report = node.report();
+        let effective = report.timeouts.election_timeout_ms;
+        let base = report.timeouts.base_election_timeout_ms;
         ensure(effective >= base, NAME, || {
             format!("member {id} has an election timeout of {effective} ms, below its own {base}")
         });
 
-        if let Some(witness) = node.witness() {
+        if let Some(witness) = report.witness {
             check_equal(id, "the witness", witness.node, self.plan().witness().unwrap_or(0));
         }
         if !may_be_corrupt() {
-            for (file, count) in node.corruptions() {
+            for (file, count) in node.metrics().corruptions {
                 check_equal(id, &format!("the number of corrupt {file} files"), count, 0);
             }
         }
@@ -181,7 +182,8 @@ async fn inspect_cluster(node: &Node<Register>) -> Result<(), Error> {
         0 => check_members("members", node.members().await?),
         _ => check_members("members_with", node.members_with(lease).await?),
     }
-    check_members("members_local", node.members_local().await?);
+    let local = ReadOptions { consistency: Consistency::Local, timeout: None };
+    check_members("members_with", node.members_with(local).await?);
 
     check_placement(node);
 

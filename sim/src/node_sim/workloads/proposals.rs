@@ -17,6 +17,7 @@ use crate::node_sim::schedule::call::{Call, CallKind, REPETITIONS_MAX};
 use crate::node_sim::world::member::{Member, configured};
 use crate::node_sim::world::network::{ConnectionFailure, Net};
 use crate::node_sim::world::register::{Change, Command, Register};
+use holm_runtime::handle::NodeInternals;
 use holm_runtime::{Applied, Batcher, Client, Error, Node, ProposeOptions};
 use madsim::task::JoinHandle;
 use std::future::poll_fn;
@@ -196,7 +197,7 @@ async fn propose_overloaded(
         if polls > FIRST_ATTEMPT_POLLS {
             // Any request serves as a filler: polled once and dropped, it stays in the inbox. A
             // full inbox refuses it at once, which ends the loop.
-            while is_applied(id) && pin!(node.members_local()).poll(cx).is_pending() {}
+            while is_applied(id) && pin!(node.handle().members_local()).poll(cx).is_pending() {}
         }
         proposal.as_mut().poll(cx)
     })
@@ -230,7 +231,7 @@ pub(super) async fn check_disconnection(net: &Net, members: &[Member]) {
 
     let member = node.id();
     let command = Command::new(0, u64::MAX, REGISTER, Change::Put(0));
-    let timeout = Some(node.request_timeout() * 5);
+    let timeout = Some(node.handle().request_timeout() * 5);
     let options = ProposeOptions { key: Some("disconnection".into()), timeout };
 
     // The cut keeps the proposal in flight until the reset discards it.

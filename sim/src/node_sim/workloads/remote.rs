@@ -150,7 +150,7 @@ pub(super) async fn check_at_end(seed: u64, members: &[Member]) {
     // This one is held to the same standard as a member's own proposal.
     transport.has_faults = false;
     let command = Command::new(0, u64::MAX - 1, REGISTER, Change::Put(0));
-    let limit = node.request_timeout() * FINAL_TIMEOUT_FACTOR;
+    let limit = node.handle().request_timeout() * FINAL_TIMEOUT_FACTOR;
     let result =
         track(node.id(), command.id(), propose(&client, &transport, &command, limit)).await;
     tolerate(node.id(), result);

@@ -31,6 +31,7 @@ use crate::node_sim::context::findings::{
 use crate::node_sim::context::{RunState, limits};
 use crate::node_sim::schedule::call::{Call, CallKind};
 use crate::node_sim::world::member::{Member, configured};
+use holm_runtime::handle::NodeInternals;
 use holm_runtime::rendezvous::Fence;
 use holm_runtime::store::{Command, Put, Store, Transaction};
 use holm_runtime::{Applied, Error, Node, ProposeOptions};
@@ -447,7 +448,7 @@ async fn check_idle_expiry(writer: &Node<Store>, node: &Node<Store>) {
         (store.revision() >= revision && store.get(generate::PROBE_KEY).is_none()).then_some(())
     };
     let Some(mut watch) = tolerate(node.id(), node.watch(is_gone)) else { return };
-    let result = timeout(node.request_timeout() * 5, watch.next()).await;
+    let result = timeout(node.handle().request_timeout() * 5, watch.next()).await;
 
     let key = Quoted(generate::PROBE_KEY);
     let age = started_at.elapsed();

@@ -86,7 +86,7 @@ async fn respond(node: &Node<Durable<Sqlite>>, line: &str) -> Outcome<String> {
         }
         "execute" => format!("{:?}", node.propose((argument.into(), Vec::new())).await?.reply?),
         "query" => {
-            let mut view = node.read_within(QUERY_TIMEOUT, |db| db.view()).await??;
+            let mut view = node.with_request_timeout(QUERY_TIMEOUT).read(|db| db.view()).await??;
             format!("{:?}", sqlite::run(&mut view, argument, &[])?)
         }
         "compact" => node.snapshot().await?.index.to_string(),

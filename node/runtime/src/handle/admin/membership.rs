@@ -22,26 +22,18 @@ impl<S: StateMachine> Node<S> {
     ///
     /// # Errors
     /// [`Error::Unavailable`] if no leader with a quorum confirms the read before the timeout.
-    /// [`members_local`](Self::members_local) works without a leader.
     pub async fn members(&self) -> Result<Members, Error> {
         self.handle.members().await
     }
 
-    /// Like [`members`](Self::members), with a custom consistency level and timeout.
+    /// Like [`members`](Self::members), with a custom consistency level and timeout. With
+    /// [`Consistency::Local`], it works without a leader, and returns this member's latest
+    /// configuration, which may be stale.
     ///
     /// # Errors
-    /// As for [`members`](Self::members).
+    /// As for [`read_with`](Self::read_with).
     pub async fn members_with(&self, options: ReadOptions) -> Result<Members, Error> {
         self.handle.members_with(options).await
-    }
-
-    /// Returns the members according to this member's latest configuration, which may be stale.
-    /// Works without a leader.
-    ///
-    /// # Errors
-    /// [`Error::Busy`] or [`Error::Stopped`].
-    pub async fn members_local(&self) -> Result<Members, Error> {
-        self.handle.members_local().await
     }
 
     /// Changes the cluster's membership and waits until the change is committed. Can be called on
@@ -109,7 +101,7 @@ impl Handle {
         self.members_local().await
     }
 
-    /// Implements [`Node::members_local`].
+    /// Returns the members according to this member's latest configuration, which may be stale.
     pub async fn members_local(&self) -> Result<Members, Error> {
         let (reply, response) = oneshot::channel();
         self.send_request(DriverRequest::Members { reply })?;

@@ -57,7 +57,7 @@ impl Handle {
             state.may_be_behind_previous_run = self.system.may_be_behind_previous_run();
             state.state_version = self.system.version();
             state.supported_state_version = self.supported_state_version();
-            report.store = (self.machine.name == STORE_NAME).then(|| self.system.capacity.usage());
+            report.store = (self.machine.name == STORE_NAME).then(|| self.store_usage());
         }
         report
     }

@@ -127,7 +127,7 @@ impl Outcome {
 mod tests {
     use super::*;
     use crate::config::access::{AccessRules, SharedAccessRules};
-    use crate::handle::join::{RETRY_PAUSE, join};
+    use crate::handle::join::{RETRY_PAUSE, TicketKind, join};
     use crate::testing::{Cluster, Medium, TIMEOUT, wait_for_links};
     use holm_store::store::Store;
 
@@ -157,7 +157,8 @@ mod tests {
             assert_eq!(report.rules, rules.get(), "{contact}");
         }
 
-        let witness_ticket = cluster[1].invite_witness(Some(4), TIMEOUT).await.unwrap();
+        let witness_ticket =
+            cluster[1].invite_as(TicketKind::Witness, Some(4), TIMEOUT).await.unwrap();
         assert!(matches!(fetch(&witness_ticket, 3).await, Err(JoinError::Refused { .. })));
     }
 

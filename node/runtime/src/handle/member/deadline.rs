@@ -1,11 +1,10 @@
 //! `Deadline`, which bounds how long a caller waits and builds the timeout errors, the
 //! `Settings` of a handle, and the timeouts that follow the links.
 
-use crate::StateMachine;
 use crate::cluster::error::Error;
 use crate::config::Config;
 use crate::config::time::{millis, saturating_add};
-use crate::handle::{Handle, Node};
+use crate::handle::Handle;
 use crate::health::timeouts::Timeouts;
 use crate::state::envelope::Fingerprint;
 use crate::state::reply::RequestError;
@@ -75,17 +74,8 @@ impl Settings {
     }
 }
 
-impl<S: StateMachine> Node<S> {
-    /// Returns the timeouts in effect on this member, and the round-trip times that they follow.
-    /// The values are updated every ten ticks.
-    #[must_use]
-    pub fn timeouts(&self) -> Timeouts {
-        self.handle.timeouts()
-    }
-}
-
 impl Handle {
-    /// Implements [`Node::timeouts`].
+    /// Returns the `timeouts` of the [report](Self::report), without copying the rest.
     pub fn timeouts(&self) -> Timeouts {
         self.report.read().timeouts.clone()
     }

@@ -35,7 +35,7 @@ async fn store_at_80_percent_warns_once_until_it_shrinks() {
 
     let steps = [(79, 0, 0), (80, 1, 0), (75, 1, 0), (90, 1, 0), (74, 1, 1), (80, 2, 1)];
     for (percent, warnings, all_clears) in steps {
-        let limit = node.store_usage().bytes * 100 / percent;
+        let limit = node.report().store.unwrap().bytes * 100 / percent;
         node.handle.set_store_limits(limit, LimitCause::StoreBytesMax, None);
         sleep(PERIOD).await;
 

@@ -18,6 +18,7 @@ use holm_runtime::cluster::members::{
 use holm_runtime::cluster::topology::Link;
 use holm_runtime::cluster::topology::Member;
 use holm_runtime::handle::read::{Consistency, ReadOptions};
+use holm_runtime::join::TicketKind;
 use holm_runtime::session::TicketError;
 use holm_runtime::{FaultTolerance, WitnessStatus};
 use serde::{Deserialize, Serialize};
@@ -180,12 +181,15 @@ pub(crate) async fn invite(
 
     let ttl = query.ttl()?;
     let member = query.member("node")?;
-    let is_learner = query.flag("learner")?;
-    let is_witness = query.flag("witness")?;
-    if is_learner && is_witness {
-        let hint = "specify either learner or witness";
-        return Err(Problem::bad_request("a witness votes, so it can't stay a learner", hint));
-    }
+    let kind = match (query.flag("learner")?, query.flag("witness")?) {
+        (false, false) => TicketKind::Voter,
+        (true, false) => TicketKind::Learner,
+        (false, true) => TicketKind::Witness,
+        (true, true) => {
+            let hint = "specify either learner or witness";
+            return Err(Problem::bad_request("a witness votes, so it can't stay a learner", hint));
+        }
+    };
 
     // `request` describes this request, so that reuse of the idempotency key for a different
     // request is detected.
@@ -202,7 +206,7 @@ pub(crate) async fn invite(
     // A cluster has at most one witness, and no member changes between witness and data member.
     // The join would be refused too, but only after the operator has set up the new machine.
     let members = node.members_local().await.unwrap_or_default();
-    if is_witness {
+    if kind == TicketKind::Witness {
         check_witness_invitation(&members, member)?;
     } else if let Some(id) = witness_id(&members)
         && member == Some(id)
@@ -212,14 +216,7 @@ pub(crate) async fn invite(
 
     // If an earlier attempt created a ticket but did not store its response, no client holds that
     // ticket, so creating another one is safe.
-    let ticket = if is_learner {
-        node.invite_learner(member, ttl).await
-    } else if is_witness {
-        node.invite_witness(member, ttl).await
-    } else {
-        node.invite(member, ttl).await
-    };
-    let ticket = ticket.map_err(|error| match error {
+    let ticket = node.invite_as(kind, member, ttl).await.map_err(|error| match error {
         TicketError::Node(error) => Problem::from_write_error(&error),
         error => Problem::unavailable(error.to_string(), "wait until some tickets expire"),
     })?;

@@ -315,7 +315,6 @@ impl Context {
             node_metrics: &self.node.metrics(),
             proposal_latency: &self.node.proposal_latencies(),
             rejections: &self.gate.rejections(),
-            corruptions: &self.node.corruptions(),
             couriers,
         })
     }

@@ -18,7 +18,7 @@ use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use holm_runtime::Applied;
 use holm_runtime::cluster::error::Error;
-use holm_runtime::handle::{Node, ProposeOptions};
+use holm_runtime::handle::{Node, NodeInternals, ProposeOptions};
 use holm_runtime::rendezvous::{ClaimError, Fence};
 use holm_runtime::store::remote::{Request, Write};
 use holm_runtime::store::{Command, Put, Renewal, RenewalReply, Reply, Store, Transaction};
@@ -244,7 +244,8 @@ impl WriteOptions {
             }
 
             expect = Some(revision);
-            let Some(timeout) = node.request_timeout().checked_sub(started.elapsed()) else {
+            let Some(timeout) = node.handle().request_timeout().checked_sub(started.elapsed())
+            else {
                 let detail = "the key was modified concurrently during every attempt";
                 return Err(Problem::unavailable(detail, "nothing was changed: try again"));
             };

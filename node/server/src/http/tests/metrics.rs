@@ -218,7 +218,7 @@ fn render_sample() -> String {
         "held_keys": 3, "held_revision": 9, "packed_at_ms": 1, "given_revision": 0, "answered": 0,
         "open_requests": 2, "unconfirmed_answers": 1, "imported_at_ms": 2 });
     let couriers = [serde_json::from_value(courier).expect("a summary")];
-    let (refused, corruptions) = (Gate::default().rejections(), [("log", 1)]);
+    let refused = Gate::default().rejections();
     let store = json!({ "keys": 2, "bytes": 900, "limit_bytes": 1_024, "limit_node": 1 });
     let certificate = json!({ "setting": "tls_cert", "position": 2, "subject": "a",
         "not_before_s": 5, "not_after_s": 7 });
@@ -248,7 +248,6 @@ fn render_sample() -> String {
         node_metrics: &node_metrics,
         proposal_latency: &node_metrics.turns,
         rejections: &refused,
-        corruptions: &corruptions,
         couriers: &couriers,
     })
 }

@@ -73,7 +73,7 @@ async fn full_store_rejects_bundle_with_keys() {
     assert_eq!(send(&router, "DELETE", "/v1/kv/old", "").await.status, 200);
     assert_eq!(import(&router, chunks).await, 200);
     // The key counts its name, its encoded value and revision, and 200 bytes.
-    assert_eq!(router.app().store().store_usage().bytes, 83 + 3 + 7 + 200);
+    assert_eq!(router.app().store().report().store.unwrap().bytes, 83 + 3 + 7 + 200);
 }
 
 #[tokio::test(start_paused = true)]

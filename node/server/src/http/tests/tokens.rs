@@ -149,7 +149,7 @@ async fn revocation_ends_long_poll_and_download() {
     let started = tokio::time::Instant::now();
     let revocation = status(&api, &admin, "DELETE /v1/tokens/alice");
     assert_eq!(tokio::join!(biased; status(&api, &leaked, &poll), revocation), (401, 200));
-    assert!(started.elapsed() < node.request_timeout());
+    assert!(started.elapsed() < node.handle().request_timeout());
     assert!(download.into_body().collect().await.is_err());
 }
 

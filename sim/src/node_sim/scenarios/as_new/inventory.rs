@@ -79,7 +79,7 @@ pub(super) fn find_leftover(member: &Member) -> Option<String> {
     if with_node!(node, node => node.handle().cluster_count() > 1) {
         return Some(format!("member {id} reports a separate cluster"));
     }
-    if with_node!(node, node => node.witness())
+    if with_node!(node, node => node.report().witness)
         .is_some_and(|witness| witness.state == WitnessState::Active)
     {
         return Some(format!("member {id} reports an active witness"));
@@ -130,7 +130,7 @@ fn count_files(member: &Member) -> BTreeMap<String, usize> {
 fn describe<S: StateMachine>(node: &Node<S>) -> Vec<String> {
     let report = node.report();
     let status = &report.status;
-    let timeouts = node.timeouts();
+    let timeouts = &report.timeouts;
 
     let mut view = vec![
         format!("incarnation {}", status.incarnation.0),

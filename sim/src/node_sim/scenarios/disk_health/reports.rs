@@ -136,7 +136,7 @@ fn check_commits(node: &AnyNode, disks: &Disks) -> Result<(), String> {
 }
 
 fn check_redundancy(node: &AnyNode, disks: &Disks, losses: &[Loss]) -> Result<(), String> {
-    let Some(witness) = with_node!(node, node => node.witness()) else { return Ok(()) };
+    let Some(witness) = with_node!(node, node => node.report().witness) else { return Ok(()) };
     let voters = configurations::latest_committed().voters();
     let is_working_voter = |id: &u64| voters.contains(id) && disks.works(*id);
 

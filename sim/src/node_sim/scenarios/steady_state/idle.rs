@@ -66,7 +66,7 @@ pub(super) async fn check(nemesis: &Nemesis) {
 }
 
 fn timeouts_of(member: &Member) -> Option<Timeouts> {
-    Some(with_node!(member.host.state.handle()?, node => node.timeouts()))
+    Some(with_node!(member.host.state.handle()?, node => node.report().timeouts))
 }
 
 /// Waits for [`PERIOD`], and samples the heartbeat intervals, which follow the round trips.
@@ -175,7 +175,7 @@ fn check_alarms(member: &Member, members: &[Member]) {
     if let Some(problem) = member.state_problem().filter(StateProblem::blocks_requests) {
         report!(ALARMS, "member {id} reports without a fault: {problem}");
     }
-    if let Some(witness) = member.running().and_then(|node| node.witness()) {
+    if let Some(witness) = member.running().and_then(|node| node.report().witness) {
         ensure(witness.state == WitnessState::Standby, ALARMS, || {
             format!("member {id} does not report the witness on standby, without a fault")
         });

@@ -230,7 +230,7 @@ pub(super) async fn check_final_state(node: &Node<Store>) {
     };
     check_read(member, &read, committed, "");
 
-    let usage = node.store_usage();
+    let usage = node.report().store.expect("the member runs the store");
     // A key may have expired since the read.
     if with_model(Model::last_index) <= read.index.0 {
         let expected = [live_rows(&read.value).len() as u64, read.value.bytes()];

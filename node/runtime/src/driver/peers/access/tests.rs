@@ -263,7 +263,7 @@ async fn isolated_member_admits_only_proven_peers() {
     cluster.topology.members.swap(3, 4);
     let first = open(&cluster, 1, 4, &log).await;
     let others = [open(&cluster, 2, 3, &log).await, open(&cluster, 3, 3, &log).await];
-    first.read_within(TIMEOUT, |_| ()).await.unwrap();
+    first.with_request_timeout(TIMEOUT).read(|_| ()).await.unwrap();
     let removed_at = first.change_members(Change::Remove { node: 4 }, None).await.unwrap();
     let retired =
         || MemberFiles::load(&*cluster.env(1).disk, member(1)).unwrap().endorsements.retired.len();
@@ -309,7 +309,8 @@ async fn connector_finds_new_hub_at_old_address() {
     record.save(&*cluster.env(3).disk, member(3)).unwrap();
     let _hub = open(&cluster, 3, 3, &log).await;
     let connector = open(&cluster, 1, 2, &log[..1]).await;
-    connector.read_within(TIMEOUT, |_| ()).await.expect("members 1 and 3 elect a leader");
+    let read = connector.with_request_timeout(TIMEOUT).read(|_| ()).await;
+    read.expect("members 1 and 3 elect a leader");
 }
 
 #[tokio::test(start_paused = true)]
@@ -330,7 +331,8 @@ async fn stale_member_behind_stale_relay_rejoins() {
     let _new = open(&cluster, 3, 3, &log).await;
     let _relay = open(&cluster, 1, 2, &log[..1]).await;
     let relayed = open(&cluster, 2, 2, &log[..1]).await;
-    relayed.read_within(TIMEOUT, |_| ()).await.expect("members 1, 2 and 3 elect a leader");
+    let read = relayed.with_request_timeout(TIMEOUT).read(|_| ()).await;
+    read.expect("members 1, 2 and 3 elect a leader");
 }
 
 #[tokio::test(start_paused = true)]
@@ -338,7 +340,7 @@ async fn new_member_stores_chains_before_log() {
     let cluster = encrypted(4);
     let log = [voters(&cluster, &[1, 2, 3])];
     let online = [open(&cluster, 2, 3, &log).await, open(&cluster, 3, 3, &log).await];
-    online[0].read_within(TIMEOUT, |_| ()).await.unwrap();
+    online[0].with_request_timeout(TIMEOUT).read(|_| ()).await.unwrap();
     let joining = open(&cluster, 4, 4, &[]).await;
     let new = NewMember {
         incarnation: IncarnationNumber(member(4).incarnation.0),

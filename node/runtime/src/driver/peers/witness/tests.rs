@@ -48,8 +48,8 @@ fn open_log(sites: &Cluster<Store>, id: u64) -> Wal {
 
 async fn until_state(node: &Node<Store>, state: WitnessState, redundant: bool) {
     let expected = Some((WITNESS, state, Some(redundant)));
-    wait_until(async || node.witness().map(|it| (it.node, it.state, it.redundant)) == expected)
-        .await;
+    let state = || node.report().witness.map(|it| (it.node, it.state, it.redundant));
+    wait_until(async || state() == expected).await;
 }
 
 fn key(number: u64) -> String {
@@ -239,7 +239,7 @@ async fn cloud_member_is_replaced_by_witness() {
             .eq([1, 2, 4].map(|id| (id, MemberRole::Voter)))
     };
     wait_until(async || south.members().await.is_ok_and(is_done)).await;
-    wait_until(async || south.witness().is_some_and(|it| it.redundant == Some(true))).await;
+    wait_until(async || south.report().witness.is_some_and(|it| it.redundant == Some(true))).await;
     north.shutdown().await;
     write(&south, 2).await;
     witness.shutdown().await;
@@ -266,7 +266,7 @@ async fn recovery_is_possible_only_behind_witness() {
 
     let south = sites.open(2).await;
     assert_eq!((has_key(&south, 1).await, has_key(&south, 2).await), (true, false));
-    assert_eq!(south.witness().map(|status| status.node), Some(WITNESS));
+    assert_eq!(south.report().witness.map(|status| status.node), Some(WITNESS));
 }
 
 #[tokio::test(start_paused = true)]
