@@ -21,6 +21,7 @@ mod embedding;
 mod events;
 mod expiry;
 mod failover;
+mod fingerprints;
 mod first_start;
 mod full_cluster;
 mod groups;
