@@ -203,9 +203,8 @@ impl Lifecycle {
             Event::Tick(observations) => return self.on_tick(setup, now, observations),
             Event::Call(from) => {
                 // An unlisted caller takes precedence, because it needs a marker.
-                let unlisted =
-                    self.listener.caller().filter(|id| setup.topology.member(id.0).is_none());
-                self.listener.on_call(unlisted.unwrap_or(from), now.millis);
+                let caller = self.unlisted_caller(setup).unwrap_or(from);
+                self.listener.on_call(caller, now.millis);
             }
             Event::FormedPeer => self.listener.on_formed_peer(),
 
@@ -251,14 +250,11 @@ impl Lifecycle {
         now: Uptime,
         observations: Observations,
     ) -> Result<Option<Action>, Stop> {
-        // The call of an unlisted member may not recur after a restart.
-        let caller = self.listener.caller();
-        let unlisted = caller.filter(|caller| setup.topology.member(caller.0).is_none());
-        if unlisted.is_some() && !observations.has_marker {
-            return Ok(unlisted.map(Action::RecordCaller));
+        if let Some(action) = self.record_caller(setup, observations) {
+            return Ok(Some(action));
         }
 
-        if caller.is_some() || self.listener.has_formed_peer() {
+        if self.listener.caller().is_some() || self.listener.has_formed_peer() {
             self.leave_formation(Phase::Joining);
             return Ok(None);
         }
@@ -281,10 +277,9 @@ impl Lifecycle {
         if let Some(caller) = caller
             && (self.may_join() || setup.founder() == Some(setup.me.node))
         {
-            // The call of an unlisted member may not recur after a restart.
-            if setup.topology.member(caller.0).is_none() && !observations.has_marker {
+            if let Some(action) = self.record_caller(setup, observations) {
                 self.phase = Phase::Listening;
-                return Ok(Some(Action::RecordCaller(caller)));
+                return Ok(Some(action));
             }
             return self.abort_formation(setup, caller).map(|()| None);
         }
@@ -312,6 +307,18 @@ impl Lifecycle {
                 Some(Action::Restore(founders))
             }
         })
+    }
+
+    /// Asks for a marker until one is durable, if the caller is unlisted. The call of such a member
+    /// may not recur after a restart.
+    fn record_caller(&self, setup: &Setup<'_>, observations: Observations) -> Option<Action> {
+        let caller = self.unlisted_caller(setup)?;
+        (!observations.has_marker).then_some(Action::RecordCaller(caller))
+    }
+
+    /// Returns the caller, unless the topology lists it.
+    fn unlisted_caller(&self, setup: &Setup<'_>) -> Option<NodeId> {
+        self.listener.caller().filter(|caller| setup.topology.member(caller.0).is_none())
     }
 
     /// Adopts the origin that another member has sent.
