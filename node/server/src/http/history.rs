@@ -1,8 +1,7 @@
 //! `GET /v1/history` serves the data for the web page's charts. [`History`] samples the member's
 //! state every two seconds, and keeps the last ten minutes.
 
-use super::input::Query;
-use super::{App, Context};
+use super::{App, Context, input};
 use crate::web::response::{Problem, json_response};
 use axum::extract::{RawQuery, State};
 use axum::http::StatusCode;
@@ -114,7 +113,7 @@ pub(super) async fn samples(
     State(app): State<App>,
     RawQuery(query): RawQuery,
 ) -> Result<Response, Problem> {
-    Query::parse(query.as_deref(), &["timeout_ms"])?.timeout()?;
+    input::parse_timeout(query.as_deref())?;
 
     let samples = app.history.0.lock().unwrap_or_else(PoisonError::into_inner).clone();
     let every_ms = u64::try_from(SAMPLE_INTERVAL.as_millis()).unwrap_or(u64::MAX);

@@ -1,5 +1,8 @@
 //! Validation of a request's path, query parameters and body, before the request reaches the node.
 
+use super::conditions::reject_conditional_headers;
+use super::headers::CommonHeaders;
+use super::idempotency::IdempotencyKey;
 use super::store::cursor::SinceCursor;
 use super::{KEY_BYTES_MAX, TIMEOUT_MS_MAX};
 use crate::web::response::Problem;
@@ -323,6 +326,26 @@ pub(super) fn path_name(path: PathInput, bytes_max: usize) -> Result<String, Pro
         return Err(Problem::bad_request(detail, format!("use 1 to {bytes_max} bytes")));
     }
     Ok(name)
+}
+
+/// Parses a query whose only parameter is `timeout_ms`.
+pub(super) fn parse_timeout(query: Option<&str>) -> Result<Option<Duration>, Problem> {
+    Query::parse(query, &["timeout_ms"])?.timeout()
+}
+
+/// Checks a request to revoke what its path names, and returns its timeout.
+pub(super) fn check_revocation(
+    query: Option<&str>,
+    headers: &CommonHeaders,
+    body: BodyInput,
+) -> Result<Option<Duration>, Problem> {
+    // Revoking is idempotent, so the idempotency key is only validated.
+    IdempotencyKey::from_headers(headers)?;
+    reject_conditional_headers(headers)?;
+
+    let timeout = parse_timeout(query)?;
+    require_empty_body(body)?;
+    Ok(timeout)
 }
 
 /// Returns the request body, or converts axum's rejection into a 400 response. The limits on time

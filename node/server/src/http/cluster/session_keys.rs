@@ -3,7 +3,7 @@
 
 use crate::http::headers::CommonHeaders;
 use crate::http::idempotency::{Attempt, IdempotencyKey, IdempotentOperation};
-use crate::http::input::{BodyInput, PathInput, Query};
+use crate::http::input::{BodyInput, PathInput};
 use crate::http::{App, conditions, input};
 use crate::web::response::{Problem, json_response};
 use axum::extract::{RawQuery, State};
@@ -12,7 +12,6 @@ use axum::response::Response;
 use holm_runtime::cluster::error::Error;
 use holm_runtime::session::SessionError;
 use serde_json::json;
-use std::time::Duration;
 
 /// The maximum length of a key number in the path: the ten digits of a `u32`.
 const NUMBER_BYTES_MAX: usize = 10;
@@ -22,7 +21,7 @@ pub(crate) async fn list(
     State(app): State<App>,
     RawQuery(query): RawQuery,
 ) -> Result<Response, Problem> {
-    let node = app.node_with_timeout(parse_timeout(query.as_deref())?);
+    let node = app.node_with_timeout(input::parse_timeout(query.as_deref())?);
     let keys = node.session_keys().list().await;
     let keys =
         keys.map_err(|error| Problem::from_session_error(&error, Problem::from_read_error))?;
@@ -37,7 +36,7 @@ pub(crate) async fn rotate(
     headers: CommonHeaders,
     body: BodyInput,
 ) -> Result<Response, Problem> {
-    let node = app.node_with_timeout(parse_timeout(query.as_deref())?);
+    let node = app.node_with_timeout(input::parse_timeout(query.as_deref())?);
     let idempotency_key = IdempotencyKey::from_headers(&headers)?;
     conditions::reject_conditional_headers(&headers)?;
     input::require_empty_body(body)?;
@@ -77,12 +76,7 @@ pub(crate) async fn revoke(
     body: BodyInput,
 ) -> Result<Response, Problem> {
     let name = input::path_name(path, NUMBER_BYTES_MAX)?;
-
-    // Revoking is idempotent, so the idempotency key is only validated.
-    IdempotencyKey::from_headers(&headers)?;
-    conditions::reject_conditional_headers(&headers)?;
-    let node = app.node_with_timeout(parse_timeout(query.as_deref())?);
-    input::require_empty_body(body)?;
+    let node = app.node_with_timeout(input::check_revocation(query.as_deref(), &headers, body)?);
 
     let key = name.parse().map_err(|_| {
         let hint = "use a key number from GET /v1/session-keys";
@@ -92,10 +86,6 @@ pub(crate) async fn revoke(
     let result = node.session_keys().revoke(key).await;
     result.map_err(|error| Problem::from_session_error(&error, Problem::from_write_error))?;
     Ok(json_response(StatusCode::OK, &json!({ "revoked": key })))
-}
-
-fn parse_timeout(query: Option<&str>) -> Result<Option<Duration>, Problem> {
-    Query::parse(query, &["timeout_ms"])?.timeout()
 }
 
 impl Problem {

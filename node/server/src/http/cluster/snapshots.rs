@@ -91,7 +91,7 @@ pub(crate) async fn verify(
     headers: CommonHeaders,
     body: BodyInput,
 ) -> Result<Response, Problem> {
-    let timeout = Query::parse(query.as_deref(), &["timeout_ms"])?.timeout()?;
+    let timeout = input::parse_timeout(query.as_deref())?;
     conditions::reject_conditional_headers(&headers)?;
     input::require_empty_body(body)?;
 

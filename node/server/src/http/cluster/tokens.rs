@@ -1,9 +1,8 @@
 //! The handler of `DELETE /v1/tokens/{name}`, which revokes access tokens on all data members.
 
 use crate::http::headers::CommonHeaders;
-use crate::http::idempotency::IdempotencyKey;
-use crate::http::input::{BodyInput, PathInput, Query};
-use crate::http::{App, NAME_BYTES_MAX, conditions, input};
+use crate::http::input::{BodyInput, PathInput};
+use crate::http::{App, NAME_BYTES_MAX, input};
 use crate::web::access::{Token, TokenHash};
 use crate::web::response::{Problem, json_response};
 use axum::extract::{RawQuery, State};
@@ -24,12 +23,7 @@ pub(crate) async fn revoke(
     body: BodyInput,
 ) -> Result<Response, Problem> {
     let name = input::path_name(path, NAME_BYTES_MAX)?;
-
-    // Revoking is idempotent, so the idempotency key is only validated.
-    IdempotencyKey::from_headers(&headers)?;
-    conditions::reject_conditional_headers(&headers)?;
-    let node = app.node_with_timeout(Query::parse(query.as_deref(), &["timeout_ms"])?.timeout()?);
-    input::require_empty_body(body)?;
+    let node = app.node_with_timeout(input::check_revocation(query.as_deref(), &headers, body)?);
 
     let NamedTokens { hashes, unchecked } = select(&node, &name).await?;
     check_caller_remains(&app, &hashes)?;

@@ -137,7 +137,7 @@ pub(crate) async fn replace_key(
     }
 
     let name = input::path_name(path, NAME_BYTES_MAX)?;
-    let node = app.store_with_timeout(Query::parse(query.as_deref(), &["timeout_ms"])?.timeout()?);
+    let node = app.store_with_timeout(input::parse_timeout(query.as_deref())?);
     conditions::reject_conditional_headers(&headers)?;
     let Body { key } = from_json(&input::read_body(body)?).map_err(|error| {
         Problem::bad_request(format!("invalid body: {error}"), r#"send {"key":KEY}"#)

@@ -144,7 +144,7 @@ pub(in crate::http) async fn record_full_export(
     Extension(grant): Extension<Grant>,
     body: BodyInput,
 ) -> Result<Response, Problem> {
-    let node = app.store_with_timeout(Query::parse(query.as_deref(), &["timeout_ms"])?.timeout()?);
+    let node = app.store_with_timeout(input::parse_timeout(query.as_deref())?);
     let manifest: Manifest = decode_body(&input::read_body(body)?)?;
     grant.check_remote_cluster(&node, manifest.to).await?;
 
@@ -161,7 +161,7 @@ pub(in crate::http) async fn import(
     Extension(grant): Extension<Grant>,
     body: BodyInput,
 ) -> Result<Response, Problem> {
-    let node = app.store_with_timeout(Query::parse(query.as_deref(), &["timeout_ms"])?.timeout()?);
+    let node = app.store_with_timeout(input::parse_timeout(query.as_deref())?);
     let body = input::read_body(body)?;
     let (delivery, ImportChecks { history, force }) =
         match postcard::take_from_bytes::<Delivery>(&body) {
