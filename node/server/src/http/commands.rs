@@ -227,7 +227,7 @@ async fn propose<S: StateMachine>(
     let layout = client_layout(&app, &input, encoding)?;
     let mut command: S::Command = layout.run(|| encoding.decode("command", &input.body))?;
     if let Some(is_allowed) = filter
-        && !is_allowed(&Caller::identify(&app.gate, &input.headers)?, &mut command)
+        && !is_allowed(&Caller::identify(&app.gate)?, &mut command)
     {
         return Err(errors::command_forbidden());
     }

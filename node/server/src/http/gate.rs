@@ -13,7 +13,8 @@ use super::store::long_polls::may_long_poll;
 use crate::http::headers::{CommonHeaders, Header};
 use crate::limits::{HttpLimit, IDLE_TIMEOUT, Limits, RateLimiter, Slots};
 use crate::web::access::{
-    Denied, ForwardedClient, Grant, RequiredAccess, Role, Tokens, private_idempotency_key,
+    Denied, ForwardedClient, Grant, PresentedToken, RequiredAccess, Role, Tokens,
+    private_idempotency_key,
 };
 use crate::web::response::{NO_TOKEN_DETAIL, Problem};
 use axum::extract::Request;
@@ -172,18 +173,19 @@ impl Gate {
         &self,
         request: &mut Request,
         headers: &mut CommonHeaders,
+        token: PresentedToken,
         operation: Operation<'_>,
     ) -> Result<Grant, Problem> {
-        let grant = self.check(request, headers, operation)?;
+        let grant = self.check(request, headers, token, operation)?;
 
         if grant.prefixes().is_some()
             // A forwarding member that knows the token's prefixes has replaced the key already.
             && forwarded_grant(request).is_none_or(|grant| !grant.is_restricted())
             // The handler rejects a malformed key.
             && let Ok(Some(key)) = IdempotencyKey::from_headers(headers)
-            && let Some(token) = headers.get(Header::Authorization)
+            && let Some(authorization) = headers.get(Header::Authorization)
         {
-            let key = private_idempotency_key(token.as_bytes(), &key.into_bare());
+            let key = private_idempotency_key(authorization.as_bytes(), &key.into_bare());
             let key: HeaderValue = key.try_into().expect("hexadecimal digits");
 
             // The router and other members read the request's own headers.
@@ -199,6 +201,7 @@ impl Gate {
         &self,
         request: &Request,
         headers: &CommonHeaders,
+        token: PresentedToken,
         operation: Operation<'_>,
     ) -> Result<Grant, Problem> {
         // A browser loads all of the page's public modules at once, and never retries after a 429.
@@ -218,7 +221,7 @@ impl Gate {
             return Ok(Role::Read.into());
         };
 
-        let grant = self.authenticate(request, headers, source)?;
+        let grant = self.authenticate(request, headers, token, source)?;
         if let Some(route) = operation.route {
             authorize(&grant, request, route, required_role)?;
         }
@@ -248,6 +251,7 @@ impl Gate {
         &self,
         request: &Request,
         headers: &CommonHeaders,
+        token: PresentedToken,
         source: Source<'_>,
     ) -> Result<Grant, Problem> {
         let tokens = self.tokens.borrow();
@@ -257,7 +261,6 @@ impl Gate {
             return Ok(grant.clone());
         }
 
-        let token = headers.get(Header::Authorization).map(|value| value.as_bytes());
         let grant = tokens.grant(token).map_err(Problem::unauthorized)?;
 
         // The forwarding member has already acted on the token's limits, for example by replacing

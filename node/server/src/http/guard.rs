@@ -12,12 +12,12 @@ use super::budget::SMALL_BYTES_MAX;
 use super::gate::Operation;
 use super::quotas::check_key_quota;
 use super::{App, body, data_routes, route_label};
-use crate::http::headers::{CommonHeaders, Header};
-use crate::web::access::{Denied, Grant, RequiredAccess, TokenHash, Tokens, bearer_hash};
+use crate::http::headers::CommonHeaders;
+use crate::web::access::{Denied, Grant, PresentedToken, RequiredAccess, TokenHash, Tokens};
 use crate::web::response::Problem;
 use axum::body::{Body, Bytes, HttpBody};
 use axum::extract::{MatchedPath, Request, State};
-use axum::http::{HeaderValue, StatusCode};
+use axum::http::StatusCode;
 use axum::middleware::Next;
 use axum::response::Response;
 use holm_runtime::handle::with_client_token;
@@ -45,8 +45,8 @@ pub(super) async fn guarded<'a, F: Future<Output = Result<Response, Problem>>>(
     };
 
     // The watch starts first, so that it can't miss a reload during the admission.
-    let mut token = TokenWatch::start(app, &headers, operation.access);
-    let admission = app.gate.admit(request, &mut headers, operation);
+    let mut token = TokenWatch::start(app, headers.hash_token(), operation.access);
+    let admission = app.gate.admit(request, &mut headers, token.presented, operation);
 
     // A revoked token gets 401, whatever its role would allow.
     token.check()?;
@@ -56,7 +56,7 @@ pub(super) async fn guarded<'a, F: Future<Output = Result<Response, Problem>>>(
     }
 
     // Reject a write if the cluster's idempotency table has no space for this client's key.
-    if let Some(rejection) = check_key_quota(app, request, &headers).await {
+    if let Some(rejection) = check_key_quota(app, request, &headers, token.hash()).await {
         return Ok(rejection);
     }
 
@@ -71,7 +71,7 @@ pub(super) async fn guarded<'a, F: Future<Output = Result<Response, Problem>>>(
 
     // The future is pinned here, because `select!` would otherwise copy it.
     let admitted = Admitted { request, headers, grant, body };
-    let handling = pin!(with_client_token(token.hash, handler(admitted)));
+    let handling = pin!(with_client_token(token.hash(), handler(admitted)));
     let outcome = tokio::select! {
         biased;
         result = handling => token.check().map(|()| result),
@@ -137,26 +137,25 @@ struct TokenWatch {
     /// The accepted tokens when the request arrived.
     initial: Arc<Tokens>,
     current: watch::Receiver<Arc<Tokens>>,
-    authorization: Option<HeaderValue>,
-    /// The token's hash, unless the route is public or the request has no token.
-    hash: Option<TokenHash>,
+    presented: PresentedToken,
     required: RequiredAccess,
 }
 
 impl TokenWatch {
-    fn start(app: &App, headers: &CommonHeaders, required: RequiredAccess) -> Self {
+    fn start(app: &App, presented: PresentedToken, required: RequiredAccess) -> Self {
         let current = app.gate.watch_tokens();
         let initial = Arc::clone(&current.borrow());
-        let authorization = headers.get(Header::Authorization).cloned();
+        Self { app: Arc::clone(app), initial, current, presented, required }
+    }
 
-        let needed = authorization.as_ref().filter(|_| required != RequiredAccess::Public);
-        let hash = needed.and_then(|header| bearer_hash(header.as_bytes()));
-        Self { app: Arc::clone(app), initial, current, authorization, hash, required }
+    /// Returns the token's hash, unless the route is public or the request has no token.
+    fn hash(&self) -> Option<TokenHash> {
+        self.presented.ok().filter(|_| self.required != RequiredAccess::Public)
     }
 
     /// Fails unless the token has the same permissions as when the request arrived.
     fn check(&self) -> Result<(), Problem> {
-        if self.hash.is_some_and(|hash| self.app.node.system().is_token_revoked(&hash)) {
+        if self.hash().is_some_and(|hash| self.app.node.system().is_token_revoked(&hash)) {
             return Err(Problem::unauthorized(Denied::Revoked));
         }
 
@@ -165,9 +164,8 @@ impl TokenWatch {
             return Ok(());
         }
 
-        let authorization = self.authorization.as_ref().map(HeaderValue::as_bytes);
-        let grant = current.grant(authorization).map_err(Problem::unauthorized)?;
-        if self.initial.grant(authorization) != Ok(grant) {
+        let grant = current.grant(self.presented).map_err(Problem::unauthorized)?;
+        if self.initial.grant(self.presented) != Ok(grant) {
             return Err(Problem::unavailable("the token's permissions changed", "try again"));
         }
         Ok(())
@@ -175,9 +173,10 @@ impl TokenWatch {
 
     /// Waits until [`Self::check`] fails, and returns its error.
     async fn revoked(&mut self) -> Problem {
+        let hash = self.hash();
         loop {
             let revocation = async {
-                match &self.hash {
+                match &hash {
                     Some(hash) => self.app.node.system().wait_until_token_revoked(hash).await,
                     None => std::future::pending().await,
                 }

@@ -4,6 +4,7 @@
 //! `HeaderMap`. A handler of the router that needs another header extracts the whole map.
 
 use super::IDEMPOTENCY_HEADER;
+use crate::web::access::{PresentedToken, hash_bearer};
 use crate::web::commands::STATE_VERSION_HEADER;
 use axum::extract::FromRequestParts;
 use axum::http::request::Parts;
@@ -91,6 +92,11 @@ impl CommonHeaders {
 
     pub(crate) fn contains(&self, header: Header) -> bool {
         self.get(header).is_some()
+    }
+
+    /// Hashes the request's token. The guard does so once, and passes the result on.
+    pub(super) fn hash_token(&self) -> PresentedToken {
+        hash_bearer(self.get(Header::Authorization).map(HeaderValue::as_bytes))
     }
 
     pub(crate) fn append(&mut self, header: Header, value: HeaderValue) {

@@ -8,17 +8,17 @@
 
 use super::idempotency::IdempotencyKey;
 use super::{App, ClientInfo};
-use crate::http::headers::{CommonHeaders, Header};
+use crate::http::headers::CommonHeaders;
 use crate::limits::accounting_address;
-use crate::web::access::parse_bearer;
+use crate::web::access::TokenHash;
 use crate::web::commands::COMMANDS_PATH;
 use crate::web::response::{Problem, retry_after_seconds};
 use axum::extract::Request;
 use axum::http::HeaderValue;
 use axum::http::header::RETRY_AFTER;
 use axum::response::{IntoResponse, Response};
+use holm_runtime::handle::client_token;
 use holm_runtime::store::Changed;
-use holm_state::digest::digest;
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv6Addr};
 use std::sync::{Mutex, PoisonError};
@@ -60,7 +60,7 @@ struct Usage(Mutex<BTreeMap<ClientId, PeriodUsage>>);
 /// A client's identity for quotas: the hash of its token, or its address if there are no tokens.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum ClientId {
-    Token([u8; 16]),
+    Token(TokenHash),
     Address(IpAddr),
 }
 
@@ -81,16 +81,11 @@ struct RetentionWindow {
 impl ClientId {
     /// Identifies a client by the hash of its token, or by its address. If the member requires no
     /// token, the header is ignored, because a client could change the unchecked value at will.
-    fn from_request(app: &App, caller: ClientInfo, headers: &CommonHeaders) -> Self {
-        match headers.get(Header::Authorization).filter(|_| app.gate.requires_token()) {
-            Some(header) => Self::from_authorization(header.as_bytes()),
+    fn new(app: &App, caller: ClientInfo, token: Option<TokenHash>) -> Self {
+        match token.filter(|_| app.gate.requires_token()) {
+            Some(token) => Self::Token(token),
             None => Self::Address(accounting_address(caller.address)),
         }
-    }
-
-    /// Identifies a token, however its header is spelt.
-    fn from_authorization(header: &[u8]) -> Self {
-        Self::Token(digest(parse_bearer(header).unwrap_or(header)))
     }
 }
 
@@ -171,8 +166,9 @@ pub(super) fn check_key_quota<'a>(
     app: &'a App,
     request: &Request,
     headers: &CommonHeaders,
+    token: Option<TokenHash>,
 ) -> impl Future<Output = Option<Response>> + Send + use<'a> {
-    let request = KeyedRequest::from_request(app, request, headers);
+    let request = KeyedRequest::from_request(app, request, headers, token);
     async move { Box::pin(request?.check(app)).await }
 }
 
@@ -187,7 +183,12 @@ struct KeyedRequest {
 impl KeyedRequest {
     /// Returns `None` unless the request is a command or a store write with an idempotency key,
     /// received directly from a client.
-    fn from_request(app: &App, request: &Request, headers: &CommonHeaders) -> Option<Self> {
+    fn from_request(
+        app: &App,
+        request: &Request,
+        headers: &CommonHeaders,
+        token: Option<TokenHash>,
+    ) -> Option<Self> {
         let path = request.uri().path();
         let is_store = ["/v1/kv/", "/v1/counters/"].iter().any(|prefix| path.starts_with(prefix));
         let has_quota = is_store || ["/v1/kv", COMMANDS_PATH].contains(&path);
@@ -197,7 +198,7 @@ impl KeyedRequest {
 
         // A malformed key is rejected later, by the handler.
         let key = IdempotencyKey::from_headers(headers).ok()??;
-        let client = ClientId::from_request(app, *request.extensions().get()?, headers);
+        let client = ClientId::new(app, *request.extensions().get()?, token);
 
         // A long path counts as several keys, because the stored reply may repeat the name from the
         // path.
@@ -259,12 +260,11 @@ impl Reservation {
     pub(super) async fn acquire(
         app: &App,
         caller: Option<ClientInfo>,
-        headers: &CommonHeaders,
         key: Option<&IdempotencyKey>,
         expect: &BTreeMap<String, u64>,
     ) -> Result<Self, Box<Response>> {
         let client =
-            caller.map_or(OTHER_CLIENTS, |caller| ClientId::from_request(app, caller, headers));
+            caller.map_or(OTHER_CLIENTS, |caller| ClientId::new(app, caller, client_token()));
         let system = app.node.system();
         let is_new = |key: &IdempotencyKey| !system.retries().contains_key(key.bare());
         let Some(key) = key.filter(|key| !expect.is_empty() && is_new(key)) else {
@@ -336,13 +336,6 @@ async fn reject_unless_retry(app: &App, key: &IdempotencyKey, detail: &str) -> O
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn header_spelling_gets_no_new_quota() {
-        let id = |header: &str| ClientId::from_authorization(header.as_bytes());
-        assert_eq!(id("Bearer a"), id("bEARER   a"));
-        assert_ne!(id("Bearer a"), id("Bearer b"));
-    }
 
     #[test]
     fn usage_is_refunded_and_expires() {

@@ -98,6 +98,9 @@ impl fmt::Display for ForwardedClient {
     }
 }
 
+/// The hash of a request's token, or the reason why the request has no usable token.
+pub(crate) type PresentedToken = Result<TokenHash, Denied>;
+
 /// The reason why a request is not authenticated.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Denied {
@@ -179,22 +182,20 @@ impl Tokens {
         Ok(())
     }
 
-    /// Returns the permissions of the token in an `Authorization` header, or the admin role if no
-    /// tokens are configured. The lookup takes the same time for known and unknown tokens.
-    pub(crate) fn grant(&self, authorization: Option<&[u8]>) -> Result<Grant, Denied> {
-        Ok(self.find(authorization)?.map_or(Role::Admin.into(), |entry| entry.grant.clone()))
+    /// Returns the permissions of `token`, or the admin role if no tokens are configured. The
+    /// lookup takes the same time for known and unknown tokens.
+    pub(crate) fn grant(&self, token: PresentedToken) -> Result<Grant, Denied> {
+        Ok(self.find(token)?.map_or(Role::Admin.into(), |entry| entry.grant.clone()))
     }
 
-    /// Returns the token in an `Authorization` header, or `None` if no tokens are configured.
-    pub(crate) fn find(&self, authorization: Option<&[u8]>) -> Result<Option<&TokenEntry>, Denied> {
+    /// Returns the entry of `token`, or `None` if no tokens are configured.
+    pub(crate) fn find(&self, token: PresentedToken) -> Result<Option<&TokenEntry>, Denied> {
         if self.is_empty() {
             return Ok(None);
         }
 
-        let authorization = authorization.ok_or(Denied::Missing)?;
-        let hash = bearer_hash(authorization).ok_or(Denied::Unknown)?;
-
         // The loop never exits early, so that its duration reveals nothing about the token.
+        let hash = token?;
         let mut matching = None;
         for accepted in &self.0 {
             if secure_cmp(accepted.hash.as_bytes(), hash.as_bytes()).is_ok() {
@@ -233,9 +234,10 @@ pub(crate) fn private_idempotency_key(authorization: &[u8], key: &[u8]) -> Strin
     hex::encode_string(&digest::hash_parts(&[b"holm private key", token, key]))
 }
 
-/// Returns the hash of the token in a header value of the form `Bearer TOKEN`.
-pub(crate) fn bearer_hash(header: &[u8]) -> Option<TokenHash> {
-    parse_bearer(header).map(TokenHash::from_token)
+/// Hashes the token in an `Authorization` header.
+pub(crate) fn hash_bearer(authorization: Option<&[u8]>) -> PresentedToken {
+    let header = authorization.ok_or(Denied::Missing)?;
+    parse_bearer(header).map(TokenHash::from_token).ok_or(Denied::Unknown)
 }
 
 /// Extracts the token from a header value of the form `Bearer TOKEN`.
@@ -260,7 +262,9 @@ mod tests {
         let tokens = Tokens::new(tokens).expect("valid tokens");
         let admit = |token: &Token, role| {
             let authorization = format!("bearer {}", token.reveal());
-            tokens.grant(Some(authorization.as_bytes())).map(|grant| grant.includes(role))
+            tokens
+                .grant(hash_bearer(Some(authorization.as_bytes())))
+                .map(|grant| grant.includes(role))
         };
         assert_eq!(admit(&reader, Role::Read), Ok(true));
         assert_eq!(admit(&writer, Role::Read), Ok(true));
@@ -268,21 +272,28 @@ mod tests {
         assert_eq!(admit(&reader, Role::Write), Ok(false));
         assert_eq!(admit(&writer, Role::Admin), Ok(false));
         assert_eq!(admit(&other, Role::Read), Err(Denied::Unknown));
-        assert_eq!(tokens.grant(None), Err(Denied::Missing));
-        assert_eq!(Tokens::default().grant(None), Ok(Role::Admin.into()));
+        assert_eq!(tokens.grant(hash_bearer(None)), Err(Denied::Missing));
+        assert_eq!(Tokens::default().grant(hash_bearer(None)), Ok(Role::Admin.into()));
         let digits = &reader.reveal()["holm-token-".len()..];
         let hash = reader.hash().to_string();
         for authorization in ["", "Bearer", "Bearer ", "Basic eDp5", reader.reveal(), digits, &hash]
         {
             assert_eq!(
-                tokens.grant(Some(authorization.as_bytes())),
+                tokens.grant(hash_bearer(Some(authorization.as_bytes()))),
                 Err(Denied::Unknown),
                 "{authorization}"
             );
         }
         let hashed = format!("Bearer {hash}");
-        let denied = tokens.grant(Some(hashed.as_bytes()));
+        let denied = tokens.grant(hash_bearer(Some(hashed.as_bytes())));
         assert_eq!(denied, Err(Denied::Unknown), "a hash is not accepted as a token");
+    }
+
+    #[test]
+    fn header_spelling_does_not_change_the_hash() {
+        let hash = |header: &str| hash_bearer(Some(header.as_bytes())).expect("a bearer token");
+        assert_eq!(hash("Bearer a"), hash("bEARER   a"));
+        assert_ne!(hash("Bearer a"), hash("Bearer b"));
     }
 
     #[test]

@@ -343,7 +343,7 @@ impl StartupRoutes {
 
         let headers = CommonHeaders::from(request.headers());
         let operation = Operation::new(route, request.method());
-        let grant = match self.gate.check(request, &headers, operation) {
+        let grant = match self.gate.check(request, &headers, headers.hash_token(), operation) {
             Ok(grant) => grant,
             Err(problem) => return problem.into_response(),
         };

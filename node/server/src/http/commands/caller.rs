@@ -1,10 +1,9 @@
 //! [`Caller`], the client that has sent a command.
 
 use crate::http::Gate;
-use crate::http::headers::{CommonHeaders, Header};
-use crate::web::access::Role;
+use crate::web::access::{Denied, Role};
 use crate::web::response::Problem;
-use axum::http::HeaderValue;
+use holm_runtime::handle::client_token;
 
 /// The client that has sent a command, as a
 /// [filter](crate::admin::CommandApi::with_caller_filter) sees it.
@@ -18,10 +17,11 @@ pub struct Caller {
 }
 
 impl Caller {
-    pub(super) fn identify(gate: &Gate, headers: &CommonHeaders) -> Result<Self, Problem> {
+    /// Identifies the client of the current request.
+    pub(super) fn identify(gate: &Gate) -> Result<Self, Problem> {
         let tokens = gate.watch_tokens().borrow().clone();
-        let authorization = headers.get(Header::Authorization).map(HeaderValue::as_bytes);
-        let token = tokens.find(authorization).map_err(Problem::unauthorized)?;
+        let presented = client_token().ok_or(Denied::Missing);
+        let token = tokens.find(presented).map_err(Problem::unauthorized)?;
         Ok(Self {
             token_name: token.map(|token| token.name.clone()),
             is_admin: token.is_none_or(|token| token.grant.includes(Role::Admin)),

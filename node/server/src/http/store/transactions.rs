@@ -139,7 +139,7 @@ async fn submit(
     // The idempotency table stores the reply, which is large if many keys conflict, so reserve the
     // client's quota first.
     let caller = caller.map(|Extension(caller)| caller);
-    let reservation = match Reservation::acquire(app, caller, headers, key.as_ref(), expect).await {
+    let reservation = match Reservation::acquire(app, caller, key.as_ref(), expect).await {
         Ok(reservation) => reservation,
         Err(rejection) => return Ok(*rejection),
     };
