@@ -62,9 +62,11 @@ pub(crate) enum Request {
     /// The response has the hashes of the member's access tokens with this name or hash, as an
     /// `Option<Vec<TokenHash>>`.
     TokenHashes(String),
-    /// The response is whether the member knows that this access token is revoked.
+    /// The response is whether the member knows that this access token is revoked. The member does
+    /// not wait for a quorum, because the `Snapshot` that follows needs none.
     IsTokenRevoked(TokenHash),
-    /// The same after a linearizable read, as an `Option<bool>` that is `None` if the read fails.
+    /// The response is whether this access token is revoked according to a linearizable read, as
+    /// an `Option<bool>` that is `None` if the read fails. A membership change needs that.
     ReadRevocation(TokenHash),
 }
 
