@@ -48,28 +48,38 @@ pub(super) fn parse(file: &File<'_>) -> Result<Plan, TextError> {
 /// Parses the words of one line, and adds its item to the plan.
 fn parse_line(plan: &mut Plan, words: &[&str]) -> Result<(), String> {
     match words {
-        ["set", rest @ ..] => {
-            let (key, number) = numeric::parse_setting(SETTINGS, rest)?;
-            numeric::apply_setting(&mut plan.settings, key, number);
-            Ok(())
-        }
+        ["set", rest @ ..] => parse_setting(plan, rest),
         ["member", rest @ ..] => parse_member(plan, rest),
-        ["closed", rest @ ..] => {
-            let [from, to] = parse_values(rest, ["from", "to"])?;
-            plan.closed.push((decode_site(from), decode_site(to)));
-            Ok(())
-        }
+        ["closed", rest @ ..] => parse_closed(plan, rest),
         ["link", rest @ ..] => parse_link(plan, rest),
-        ["at", time, keyword, rest @ ..] => {
-            let time = numeric::parse_time(time, &plan.steps)?;
-            plan.steps.push((time, numeric::decode_persistence(parse_action(keyword, rest)?)));
-            Ok(())
-        }
+        ["at", time, keyword, rest @ ..] => parse_step(plan, time, keyword, rest),
         _ => Err(format!(
             "`{}` can't begin a line; write `set`, `member`, `closed`, `link` or `at`",
             words[0]
         )),
     }
+}
+
+/// Parses the words of a `set` line, and changes the setting.
+fn parse_setting(plan: &mut Plan, words: &[&str]) -> Result<(), String> {
+    let (key, number) = numeric::parse_setting(SETTINGS, words)?;
+    numeric::apply_setting(&mut plan.settings, key, number);
+    Ok(())
+}
+
+/// Parses the `KEY=NUMBER` words of a `closed` line, and closes that direction.
+fn parse_closed(plan: &mut Plan, words: &[&str]) -> Result<(), String> {
+    let [from, to] = parse_values(words, ["from", "to"])?;
+    plan.closed.push((decode_site(from), decode_site(to)));
+    Ok(())
+}
+
+/// Parses the time and the action of an `at` line, and adds the step.
+fn parse_step(plan: &mut Plan, time: &str, keyword: &str, words: &[&str]) -> Result<(), String> {
+    let time = numeric::parse_time(time, &plan.steps)?;
+    let action = numeric::decode_persistence(parse_action(keyword, words)?);
+    plan.steps.push((time, action));
+    Ok(())
 }
 
 /// Parses the `KEY=NUMBER` words of a `member` line, and adds the member.

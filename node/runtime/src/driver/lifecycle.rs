@@ -134,23 +134,30 @@ impl Startup {
         let node = cx.config.node;
         let incarnation = IncarnationNumber(cx.me.incarnation.0);
         match self.lifecycle.phase() {
+            // The backup may be the last copy of the data, so an operator must decide.
             Phase::Joining if let Some(name) = rescued => tracing::warn!(
                 node,
                 "this member has lost its files, and forms no empty cluster; replace it through a \
                  member that has data, restore the backup {name} from its data directory, or \
                  delete that file"
             ),
+
+            // The cluster has admitted this storage, and will call it without an operator's help.
             Phase::Unmarked | Phase::Joining | Phase::Listening | Phase::Forming
                 if self.is_member =>
             {
                 tracing::info!(node, %incarnation, "waiting for this member's cluster")
             }
+
+            // Empty storage without the mark may be a lost disk.
             Phase::Unmarked => tracing::warn!(
                 node,
                 %incarnation,
                 "this member has no data and is not marked as new, so it forms no cluster; if \
                  other members have data, run `holm members replace {node}`; {NO_DATA_HINT}"
             ),
+
+            // The other waits belong to an ordinary first start, so they are no warnings.
             Phase::Joining => tracing::info!(
                 node,
                 %incarnation,

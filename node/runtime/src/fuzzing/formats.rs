@@ -28,20 +28,15 @@ use std::sync::Arc;
 pub fn fuzz_formats(data: &[u8]) -> bool {
     let Some((kind, data)) = data.split_first() else { return false };
     match kind {
+        // Messages, whose sender may be faulty.
         b'c' => {
             let decode = |bytes: &[u8]| ControlMessage::decode(Bytes::copy_from_slice(bytes)).ok();
             round_trip(data, decode, ControlMessage::encode)
-        }
-        b'e' => load_endorsements(data),
-        b'h' => {
-            let encode = |history: &History| versioned(data[0], history);
-            round_trip(data, |bytes| History::decode(bytes).ok()?, encode)
         }
         b'j' => {
             let decode = |bytes: &[u8]| join_protocol::decode::<JoinRequest>(bytes);
             round_trip(data, decode, join_protocol::encode)
         }
-        b'm' => round_trip(data, |bytes| MemberInfo::decode(bytes).ok(), MemberInfo::encode),
         b'r' => {
             let decode = |bytes: &[u8]| join_protocol::decode::<JoinResponse>(bytes);
             round_trip(data, decode, join_protocol::encode)
@@ -50,6 +45,16 @@ pub fn fuzz_formats(data: &[u8]) -> bool {
             let encode = |status: &Status| codec::to_bytes(status).expect("it is serializable");
             round_trip(data, |bytes| postcard::from_bytes(bytes).ok(), encode)
         }
+
+        // Stored data, which may be corrupt, or come from another version.
+        b'e' => load_endorsements(data),
+        b'h' => {
+            let encode = |history: &History| versioned(data[0], history);
+            round_trip(data, |bytes| History::decode(bytes).ok()?, encode)
+        }
+        b'm' => round_trip(data, |bytes| MemberInfo::decode(bytes).ok(), MemberInfo::encode),
+
+        // Users' texts come from files, so they are decoded like files.
         _ => holm_text::decode(data).is_ok_and(|text| parse_text(*kind, &text)),
     }
 }

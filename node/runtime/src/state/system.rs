@@ -157,6 +157,7 @@ impl State {
     /// claims (leases on keys), or revoked access tokens.
     pub(crate) fn apply(&mut self, command: Command, index: Index, now: LogTime) -> Reply {
         match command {
+            // Items must expire even if their table gets no command.
             Command::AdvanceClock => {
                 self.tickets.expire(now);
                 self.keys.expire(now);
@@ -164,18 +165,22 @@ impl State {
                 self.claims.expire(now);
                 Reply::ClockAdvanced
             }
+
             Command::Ticket(command) => Reply::Ticket(self.tickets.apply(command, now)),
             Command::Key(command) => Reply::Key(self.keys.apply(command, index, now)),
+            Command::Claim(command) => Reply::Claim(self.claims.apply(command, index, now)),
+            Command::RevokeTokens(tokens) => {
+                Reply::RevokeTokens(self.revoked_tokens.revoke(tokens))
+            }
+
             // A revocation of a user's sessions is kept until all tokens issued before it have
             // expired.
             Command::Revoke(subject) => {
                 let retention_ms = self.keys.token_lifetime_ms_max();
                 Reply::Revoke(self.epochs.revoke(subject, index, now, retention_ms))
             }
-            Command::Claim(command) => Reply::Claim(self.claims.apply(command, index, now)),
-            Command::RevokeTokens(tokens) => {
-                Reply::RevokeTokens(self.revoked_tokens.revoke(tokens))
-            }
+
+            // The version never falls, so a repeated or late command is harmless.
             Command::SetInitialVersion(version) => {
                 self.has_initial_version = true;
                 self.apply(Command::RaiseVersion(version), index, now)
@@ -184,6 +189,8 @@ impl State {
                 self.version = self.version.max(version);
                 Reply::VersionRaised
             }
+
+            // The replies are outside this state, which only records that the log had the command.
             Command::EvictLargeReplies => {
                 self.has_evictions = true;
                 Reply::RepliesEvicted
@@ -277,28 +284,30 @@ impl TryFrom<Parts> for State {
     fn try_from(parts: Parts) -> Result<Self, String> {
         let mut state = Self::default();
         for (number, bytes) in parts {
-            let result = match number {
-                TICKETS => postcard::from_bytes(&bytes).map(|tickets| state.tickets = tickets),
-                KEYS => postcard::from_bytes(&bytes).map(|keys| state.keys = keys),
-                EPOCHS => postcard::from_bytes(&bytes).map(|epochs| state.epochs = epochs),
-                CLAIMS => postcard::from_bytes(&bytes).map(|claims| state.claims = claims),
-                REVOKED_TOKENS => {
-                    postcard::from_bytes(&bytes).map(|tokens| state.revoked_tokens = tokens)
-                }
-                STATE_VERSION => {
-                    postcard::from_bytes(&bytes).map(|version| state.version = version)
-                }
-                HAS_BATCHES => postcard::from_bytes(&bytes).map(|()| state.has_batches = true),
-                HAS_EVICTIONS => postcard::from_bytes(&bytes).map(|()| state.has_evictions = true),
-                HAS_INITIAL_VERSION => {
-                    postcard::from_bytes(&bytes).map(|()| state.has_initial_version = true)
-                }
+            match number {
+                TICKETS => state.tickets = decode_part(number, &bytes)?,
+                KEYS => state.keys = decode_part(number, &bytes)?,
+                EPOCHS => state.epochs = decode_part(number, &bytes)?,
+                CLAIMS => state.claims = decode_part(number, &bytes)?,
+                REVOKED_TOKENS => state.revoked_tokens = decode_part(number, &bytes)?,
+                STATE_VERSION => state.version = decode_part(number, &bytes)?,
+
+                // A flag is a part without bytes.
+                HAS_BATCHES => state.has_batches = true,
+                HAS_EVICTIONS => state.has_evictions = true,
+                HAS_INITIAL_VERSION => state.has_initial_version = true,
+
+                // Skipping a later version's part would make this member diverge.
                 other => return Err(format!("unknown part {other} of the system state")),
-            };
-            result.map_err(|error| format!("part {number} of the system state: {error}"))?;
+            }
         }
         Ok(state)
     }
+}
+
+fn decode_part<'a, T: Deserialize<'a>>(number: u8, bytes: &'a [u8]) -> Result<T, String> {
+    postcard::from_bytes(bytes)
+        .map_err(|error| format!("part {number} of the system state: {error}"))
 }
 
 #[cfg(test)]
