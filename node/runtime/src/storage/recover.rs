@@ -38,7 +38,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 use std::{fmt, io};
-use survey::{available, is_quorum, newest_data_voter, reach_members};
+use survey::{available, check_no_newer_log, is_quorum, reach_members};
 
 /// A planned disaster recovery, which makes one stopped member the only voter of a cluster that has
 /// permanently lost its quorum.
@@ -161,6 +161,16 @@ pub enum RecoverError {
         /// The id of the running member with the newest log.
         node: u64,
     },
+    /// A data voter has connected without reporting its log in time. That log may be newer.
+    #[error(
+        "member {node} has connected but not responded, and may have a newer log; try again with \
+         a longer wait or, if it hangs, stop it and compare its log with this member's"
+    )]
+    #[non_exhaustive]
+    NoResponse {
+        /// The id of the member that has not responded.
+        node: u64,
+    },
     /// Writing to the storage failed. Run the recovery again.
     #[error("writing failed ({0}); run the recovery again")]
     Write(holm_wal::Error),
@@ -171,7 +181,7 @@ pub enum RecoverError {
 
 holm_state::debug_with_message!(
     RecoverError: Empty, Witness, NoSuchMember, WithoutItself, Quorum, OtherCluster, NewerLog,
-    Write, IndexesExhausted;
+    NoResponse, Write, IndexesExhausted;
     wrappers: Open
 );
 
@@ -220,8 +230,8 @@ impl Recovery {
     /// `members` are the ids of the members to keep, of which only this member will be a voter. The
     /// call first tries to reach a quorum for up to `timeout`, and fails if one is reachable. A
     /// witness whose log is ahead of all reachable data members does not count, because it would
-    /// not vote for any of them. It also fails if it reaches a data voter with a newer log, or a
-    /// member that has been recovered or restored separately.
+    /// not vote for any of them. It also fails if it reaches a data voter that has a newer log or
+    /// does not respond, or a member that has been recovered or restored separately.
     ///
     /// # Errors
     /// See [`RecoverError`].
@@ -255,13 +265,7 @@ impl Recovery {
         let reached =
             reach_members(&mut config, &env, me, own_last, &configuration, timeout).await?;
         let voters = check_quorum_lost(&configuration, &available(&configuration, &reached))?;
-
-        // A newer log may hold acknowledged writes, which need not be lost.
-        if let Some((newest, member)) = newest_data_voter(&configuration, &reached)
-            && newest > last
-        {
-            return Err(RecoverError::NewerLog { node: member.node.0 });
-        }
+        check_no_newer_log(&configuration, &reached, last)?;
 
         // A snapshot becomes durable before the log records its term. After a crash in between,
         // the last entry has a higher term than the stored one.

@@ -2,8 +2,10 @@
 //! member after the loss of a quorum until wiped members are readmitted.
 
 use crate::members::{Change, MemberRole, MembershipError, Promotion};
+use crate::storage::recover::Recovery;
 use crate::testing::{Cluster, Counter, Medium, is_connected, wait_for_status, wait_until};
 use crate::{Backup, Consistency, Error, ReadOptions, RecoverError, RestoreError, restore};
+use std::time::Duration;
 
 #[tokio::test(start_paused = true)]
 async fn restore_from_any_backup_resumes_state() {
@@ -166,4 +168,21 @@ async fn recovery_is_refused_while_voter_with_newer_log_runs() {
     cluster.open(1).await;
     let recovery = cluster.plan_recovery(2, &[1, 2]).await.unwrap();
     assert_eq!(recovery.summary().reached, [1]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn recovery_is_refused_until_silent_voter_is_stopped() {
+    let cluster = Cluster::<Counter>::start(5).await;
+    cluster.stop(1..=5).await;
+    let plan = |id, seconds| {
+        Recovery::plan(cluster.config(id), cluster.env(id), &[1, 2], Duration::from_secs(seconds))
+    };
+
+    // A member that plans a recovery connects like a voter that hangs, and responds to no call.
+    // Member 2 disconnects long before member 1 stops waiting.
+    let (first, second) = tokio::join!(plan(1, 10), plan(2, 2));
+    assert!(matches!(first, Err(RecoverError::NoResponse { node: 2 })), "{first:?}");
+    assert!(matches!(second, Err(RecoverError::NoResponse { node: 1 })), "{second:?}");
+
+    assert!(plan(1, 2).await.unwrap().summary().reached.is_empty());
 }

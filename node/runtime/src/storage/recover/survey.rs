@@ -28,9 +28,9 @@ pub(super) fn is_quorum(configuration: &Configuration, available: &BTreeSet<Memb
 }
 
 /// Connects to the other members without sending Raft messages, and returns those that it has
-/// reached. `own_last` is the last entry of this member, or `None` if this member can't help to
-/// elect a leader. Returns as soon as the members form a quorum, or after `timeout`. Fails if a
-/// member of another cluster of this name has connected.
+/// reached, even briefly. `own_last` is the last entry of this member, or `None` if this member
+/// can't help to elect a leader. Returns as soon as the members form a quorum, or after `timeout`.
+/// Fails if a member of another cluster of this name has connected.
 pub(super) async fn reach_members(
     config: &mut Config,
     env: &Environment,
@@ -67,15 +67,12 @@ pub(super) async fn reach_members(
         };
         match event {
             Some(Inbound::Up { peer }) => {
-                reached.insert(peer, None);
+                reached.entry(peer).or_default();
 
                 // The last entries show whether the witness would vote, and whose log is newest.
+                // A failed send counts as a missing response.
                 let request = ControlMessage::Call(CallNumber::default(), Call::LastEntry);
-                // Without a response, the witness does not count.
                 let _ = transport.send_control(peer.node, request.encode());
-            }
-            Some(Inbound::Down { peer }) => {
-                reached.remove(&peer);
             }
             // A note is a control message.
             Some(Inbound::Note { from, note }) => {
@@ -83,7 +80,8 @@ pub(super) async fn reach_members(
                     *last = last_entry(note).or(*last);
                 }
             }
-            Some(Inbound::Message(_)) => {}
+            // A member whose link has failed may still run, and have the newest log.
+            Some(Inbound::Down { .. } | Inbound::Message(_)) => {}
             None => break,
         }
     }
@@ -104,7 +102,7 @@ pub(super) async fn reach_members(
 /// Returns the `reached` members, with the witness only if a data voter's log is at least as
 /// up to date as the witness's log. Entry ids are ordered by term first, as in an election.
 pub(super) fn available(configuration: &Configuration, reached: &Reached) -> BTreeSet<MemberId> {
-    let latest = newest_data_voter(configuration, reached).map(|(last, _)| last);
+    let latest = data_voters(configuration, reached).filter_map(|(last, _)| last).max();
 
     let would_vote = |(id, last): &(&MemberId, &Option<EntryId>)| {
         !configuration.is_witness(**id) || (last.is_some() && **last <= latest)
@@ -112,14 +110,31 @@ pub(super) fn available(configuration: &Configuration, reached: &Reached) -> BTr
     reached.iter().filter(would_vote).map(|(id, _)| *id).collect()
 }
 
-/// Returns the newest last entry of the `reached` data voters, and the voter that has it.
-pub(super) fn newest_data_voter(
+/// Fails unless all `reached` data voters have reported logs that are no newer than `own_last`. A
+/// newer log may hold acknowledged writes, which need not be lost.
+pub(super) fn check_no_newer_log(
     configuration: &Configuration,
     reached: &Reached,
-) -> Option<(EntryId, MemberId)> {
+    own_last: EntryId,
+) -> Result<(), RecoverError> {
+    // Until all have responded, the newest log is unknown.
+    if let Some((_, node)) = data_voters(configuration, reached).find(|(last, _)| last.is_none()) {
+        return Err(RecoverError::NoResponse { node });
+    }
+
+    match data_voters(configuration, reached).max() {
+        Some((Some(newest), node)) if newest > own_last => Err(RecoverError::NewerLog { node }),
+        _ => Ok(()),
+    }
+}
+
+/// Returns the last entry, if known, and the id of each `reached` data voter.
+fn data_voters(
+    configuration: &Configuration,
+    reached: &Reached,
+) -> impl Iterator<Item = (Option<EntryId>, u64)> {
     let is_data_voter = |id: MemberId| configuration.is_voter(id) && !configuration.is_witness(id);
-    let data_voters = reached.iter().filter(|(id, _)| is_data_voter(**id));
-    data_voters.filter_map(|(id, last)| Some(((*last)?, *id))).max()
+    reached.iter().filter(move |(id, _)| is_data_voter(**id)).map(|(id, last)| (*last, id.node.0))
 }
 
 /// Returns the sender's last entry if `message` is a response.
