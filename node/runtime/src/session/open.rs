@@ -212,10 +212,10 @@ impl<S: StateMachine> Opener<S> {
             // altered token.
             Lookup::Unusable => (Arc::clone(&shared.dummy_key), None),
         };
-        let mark = token.mark(&key);
+        let provenance = token.provenance(&key);
         let (metadata, state) =
             token.open(&key, context, shared.supported_version).ok_or(OpenFailure::Invalid)?;
-        let metadata = TokenMetadata { mark, ..metadata };
+        let metadata = TokenMetadata { provenance, ..metadata };
         let mut key_use = key_use.ok_or(OpenFailure::Invalid)?;
 
         if let Some(stamp) = metadata.subject {

@@ -133,8 +133,12 @@ impl SessionShared {
         // Only later tokens are certain to come from a login.
         let mut is_login = self.is_cut_off();
         bug!(RefreshedSessionOutlastsIsolation => is_login = true);
-        let mark = if is_login { self.system.new_cut_off_mark() } else { self.system.new_mark() };
-        TokenMetadata { issued, lifetime_s, subject, mark }
+        let provenance = if is_login {
+            self.system.new_cut_off_provenance()
+        } else {
+            self.system.new_provenance()
+        };
+        TokenMetadata { issued, lifetime_s, subject, provenance }
     }
 
     /// Whether this member has had no contact for longer than the isolation limit.
@@ -145,12 +149,12 @@ impl SessionShared {
 
     /// Whether this member must refuse a token until it has contact again.
     pub(super) fn is_suspended(&self, metadata: &TokenMetadata) -> bool {
-        self.is_cut_off() && !self.system.is_from_this_isolation(metadata.mark)
+        self.is_cut_off() && !self.system.is_from_this_isolation(metadata.provenance)
     }
 
     /// Returns the log time by which a token expires on this member.
     pub(super) fn now_for(&self, metadata: &TokenMetadata) -> u64 {
-        self.system.now_for_token(metadata.mark, metadata.issued).0
+        self.system.now_for_token(metadata.provenance, metadata.issued).0
     }
 
     /// Returns the lifetime of a new token, in seconds.
@@ -394,7 +398,7 @@ impl Sealer {
 
         let mut random = [0; RANDOM_BYTES];
         fill_random(&*shared.entropy, &mut random);
-        let nonce = token::nonce(&key, random, metadata.mark);
+        let nonce = token::nonce(&key, random, metadata.provenance);
 
         // Every member must be able to open the token. It is no part of the state, so its fields
         // need not wait for an upgrade, which a program may never request.

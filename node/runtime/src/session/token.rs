@@ -14,8 +14,8 @@
 //! number, as well as the purpose, the cookie's name and the cluster's id, which are not part of
 //! the token. Version 1 was never released and is rejected.
 //!
-//! The last 8 bytes of the nonce are the token's [`Mark`], XORed with a hash of the key and the
-//! other 16 bytes, which are random. To 0.1.6, the whole nonce looks random.
+//! The last 8 bytes of the nonce are the token's [`Provenance`], XORed with a hash of the key and
+//! the other 16 bytes, which are random. To 0.1.6, the whole nonce looks random.
 //!
 //! Version 3 is for a state that has a field with `Since`. Its sealed part begins with the state
 //! version as a varint, because the same bytes may be another state in another version.
@@ -24,7 +24,7 @@
 //! under one key.
 
 use crate::cluster::id::ClusterId;
-use crate::state::system::local_time::Mark;
+use crate::state::system::local_time::Provenance;
 use crate::state::system::wrapping::{NONCE_BYTES, TAG_BYTES};
 use base64ct::{Base64UrlUnpadded, Encoding};
 use holm_state::codec::{self, Layout};
@@ -41,7 +41,7 @@ const VERSION_WITH_STATE_VERSION: u8 = 3;
 const KEY_BYTES_MAX: usize = 5;
 /// The maximum size of a token. Browsers reject longer cookies, attributes included.
 pub(crate) const TOKEN_BYTES_MAX: usize = 4096;
-/// The length of the nonce without the mark.
+/// The length of the nonce without the provenance.
 pub(super) const RANDOM_BYTES: usize = NONCE_BYTES - size_of::<u64>();
 pub(super) const MILLIS_PER_SECOND: u64 = 1_000;
 
@@ -80,7 +80,7 @@ pub struct TokenMetadata {
     pub subject: Option<SubjectStamp>,
     /// Travels in the nonce.
     #[serde(skip)]
-    pub(crate) mark: Mark,
+    pub(crate) provenance: Provenance,
 }
 
 /// The hash of a token's subject (such as a user id), and the subject's revocation epoch when the
@@ -99,13 +99,17 @@ impl TokenMetadata {
     }
 }
 
-/// Returns a nonce that hides `mark` from everyone without the `key`.
-pub(super) fn nonce(key: &SecretKey, random: [u8; RANDOM_BYTES], mark: Mark) -> [u8; NONCE_BYTES] {
-    let hidden_mark = mark.0 ^ mask(key, &random);
-    [&random[..], &hidden_mark.to_le_bytes()].concat().try_into().expect("the parts fill a nonce")
+/// Returns a nonce that hides `provenance` from everyone without the `key`.
+pub(super) fn nonce(
+    key: &SecretKey,
+    random: [u8; RANDOM_BYTES],
+    provenance: Provenance,
+) -> [u8; NONCE_BYTES] {
+    let hidden = provenance.0 ^ mask(key, &random);
+    [&random[..], &hidden.to_le_bytes()].concat().try_into().expect("the parts fill a nonce")
 }
 
-/// Returns the keystream for the mark of the nonce that begins with `random`.
+/// Returns the keystream for the provenance of the nonce that begins with `random`.
 fn mask(key: &SecretKey, random: &[u8]) -> u64 {
     let hash = digest::hash_parts(&[b"holm session mark", key.unprotected_as_ref(), random]);
     u64::from_le_bytes(*hash.first_chunk().expect("32 bytes"))
@@ -203,11 +207,11 @@ impl Token {
         u64::from_le_bytes(*start)
     }
 
-    /// Returns the mark, which is authentic if the token [opens](Self::open) with this `key`.
-    pub(super) fn mark(&self, key: &SecretKey) -> Mark {
+    /// Returns the provenance, which is authentic if the token [opens](Self::open) with `key`.
+    pub(super) fn provenance(&self, key: &SecretKey) -> Provenance {
         let (random, rest) = self.bytes[self.header_len..].split_at(RANDOM_BYTES);
-        let hidden_mark = u64::from_le_bytes(*rest.first_chunk().expect("a token has a nonce"));
-        Mark(hidden_mark ^ mask(key, random))
+        let hidden = u64::from_le_bytes(*rest.first_chunk().expect("a token has a nonce"));
+        Provenance(hidden ^ mask(key, random))
     }
 
     /// Decrypts the token. Returns `None` if the token was altered, or sealed with another key or
@@ -326,8 +330,12 @@ mod tests {
         Context::new("login", "session", harbour())
     }
 
-    const METADATA: TokenMetadata =
-        TokenMetadata { issued: 3_600_000, lifetime_s: 43_200, subject: None, mark: Mark(0) };
+    const METADATA: TokenMetadata = TokenMetadata {
+        issued: 3_600_000,
+        lifetime_s: 43_200,
+        subject: None,
+        provenance: Provenance(0),
+    };
 
     fn seal_state(state: &Vec<u8>) -> String {
         seal(1, &key(1), &context(), METADATA, state, None, [7; NONCE_BYTES]).unwrap()
@@ -380,12 +388,12 @@ mod tests {
     }
 
     #[test]
-    fn mark_is_hidden_in_the_nonce() {
-        let nonce = nonce(&key(1), [7; RANDOM_BYTES], Mark(5));
+    fn provenance_is_hidden_in_the_nonce() {
+        let nonce = nonce(&key(1), [7; RANDOM_BYTES], Provenance(5));
         let text = seal(1, &key(1), &context(), METADATA, &(), None, nonce).unwrap();
         let token = Token::parse(&text).unwrap();
-        assert_eq!(token.mark(&key(1)), Mark(5));
-        assert_ne!(token.mark(&key(2)), Mark(5));
+        assert_eq!(token.provenance(&key(1)), Provenance(5));
+        assert_ne!(token.provenance(&key(2)), Provenance(5));
     }
 
     #[test]

@@ -7,12 +7,12 @@
 
 mod clock;
 mod contact;
-mod mark;
 mod outages;
+mod provenance;
 
 pub(super) use clock::LocalClock;
-pub(crate) use mark::Mark;
-pub(super) use mark::MemberTags;
+pub(super) use provenance::MemberTags;
+pub(crate) use provenance::Provenance;
 
 use clock::Reading;
 use contact::Contact;

@@ -3,7 +3,7 @@
 
 use super::{AppliedState, EXTRAPOLATION_MS_MAX, LogPosition, SharedState};
 use crate::config::time::millis;
-use crate::state::system::local_time::{LocalClock, LocalMs, LocalTime, Mark, MemberTags};
+use crate::state::system::local_time::{LocalClock, LocalMs, LocalTime, MemberTags, Provenance};
 use crate::state::system::tickets::TicketHash;
 use holm_raft_core::{Index, LogTime, MemberId, bug};
 use std::sync::atomic::Ordering;
@@ -86,44 +86,44 @@ impl SharedState {
         contact.staleness_ms(now) > LocalMs::from(millis(limit))
     }
 
-    /// Returns the mark for a token that this member seals now, while it is not cut off.
-    pub(crate) fn new_mark(&self) -> Mark {
+    /// Returns the provenance of a token that this member seals now, while it is not cut off.
+    pub(crate) fn new_provenance(&self) -> Provenance {
         let current = self.read();
 
         // The last entry may precede an outage, but the token does not.
         if current.needs_confirmation(self.clock.now()) {
-            return Mark::of_member(current.tags.ordinary(), self.estimated_origin(&current));
+            return Provenance::of_member(current.tags.ordinary(), self.estimated_origin(&current));
         }
-        Mark::of_index(current.position.index)
+        Provenance::of_index(current.position.index)
     }
 
-    /// Returns the mark for a token that this member seals now, while it is cut off.
-    pub(crate) fn new_cut_off_mark(&self) -> Mark {
+    /// Returns the provenance of a token that this member seals now, while it is cut off.
+    pub(crate) fn new_cut_off_provenance(&self) -> Provenance {
         let current = self.read();
-        Mark::of_member(current.cut_off_tag(), self.estimated_origin(&current))
+        Provenance::of_member(current.cut_off_tag(), self.estimated_origin(&current))
     }
 
-    /// Whether `mark` is a [cut-off mark](Self::new_cut_off_mark) from the current isolation.
-    pub(crate) fn is_from_this_isolation(&self, mark: Mark) -> bool {
-        mark.tag() == self.read().cut_off_tag()
+    /// Whether this member has sealed a token while it was cut off in the current isolation.
+    pub(crate) fn is_from_this_isolation(&self, provenance: Provenance) -> bool {
+        provenance.tag() == self.read().cut_off_tag()
     }
 
     /// Like [`now`](Self::now), plus the outages that have followed the issue of a session token.
-    pub(crate) fn now_for_token(&self, mark: Mark, issued: u64) -> LogTime {
+    pub(crate) fn now_for_token(&self, provenance: Provenance, issued: u64) -> LogTime {
         let estimate = self.now();
         let current = self.read();
         let now_ms = self.clock.now();
 
-        if current.tags.has_made(mark, current.local_time.contact.isolations()) {
-            let lost_ms = mark.lost_ms(self.estimated_origin(&current));
+        if current.tags.has_sealed(provenance, current.local_time.contact.isolations()) {
+            let lost_ms = provenance.lost_ms(self.estimated_origin(&current));
             return to_log_time(LocalMs::from(estimate.0) + lost_ms);
         }
 
         // An outage is recorded only when it ends.
         let position = current.position;
-        let is_applied = mark.0 <= position.index.0 || issued < position.time.0;
+        let is_applied = provenance.0 <= position.index.0 || issued < position.time.0;
         let ongoing = current.unrecorded_origin(now_ms).filter(|_| is_applied);
-        match current.local_time.outages.origin_of_token(mark.0, issued).or(ongoing) {
+        match current.local_time.outages.origin_of_token(provenance.0, issued).or(ongoing) {
             Some(origin) => estimate.max(to_log_time(current.local_clock.at(now_ms) - origin)),
             None => estimate,
         }

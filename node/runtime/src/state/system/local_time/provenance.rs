@@ -1,4 +1,4 @@
-//! [`Mark`], which tells where and when a session token was sealed.
+//! [`Provenance`], which tells where and when a session token was sealed.
 //!
 //! The token's log time can't do that, because it is an estimate: a token from just before an
 //! outage has a later time than one from just after it.
@@ -12,7 +12,7 @@
 //!                      └───┴────────────────┴─────────────────────┘
 //! ```
 //!
-//! A token of 0.1.6 has a random mark, which almost certainly is neither a real index nor has a
+//! A token of 0.1.6 has random bits here, which almost certainly are neither a real index nor a
 //! real tag. Such a token is dated by its log time alone.
 
 use super::LocalMs;
@@ -25,14 +25,14 @@ const TAG_FLAG: u32 = 1 << 31;
 const MILLIS_PER_SECOND: LocalMs = 1_000;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Mark(pub(crate) u64);
+pub(crate) struct Provenance(pub(crate) u64);
 
-impl Mark {
+impl Provenance {
     pub(crate) const fn of_index(index: Index) -> Self {
         Self(index.0)
     }
 
-    /// Returns a mark that only the member with this `tag` can interpret.
+    /// Returns a provenance that only the member with this `tag` can interpret.
     pub(crate) fn of_member(tag: u32, origin: LocalMs) -> Self {
         Self(u64::from(tag) << TAG_SHIFT | u64::from(wrapping_seconds(origin)))
     }
@@ -41,10 +41,10 @@ impl Mark {
         u32::try_from(self.0 >> TAG_SHIFT).expect("32 bits")
     }
 
-    /// Returns how far the member's origin has risen since it made this mark, rounded down.
+    /// Returns how far the member's origin has risen since it sealed the token, rounded down.
     pub(crate) fn lost_ms(self, origin: LocalMs) -> LocalMs {
-        let marked = u32::try_from(self.0 & u64::from(u32::MAX)).expect("32 bits");
-        let lost_s = wrapping_seconds(origin).wrapping_sub(marked).cast_signed();
+        let earlier_s = u32::try_from(self.0 & u64::from(u32::MAX)).expect("32 bits");
+        let lost_s = wrapping_seconds(origin).wrapping_sub(earlier_s).cast_signed();
 
         // The difference of two rounded times may be a second too high.
         (LocalMs::from(lost_s) - 1).max(0) * MILLIS_PER_SECOND
@@ -79,9 +79,9 @@ impl MemberTags {
         self.first.wrapping_add(number).wrapping_add(1) | TAG_FLAG
     }
 
-    /// Whether the member has made `mark`, at any time up to the isolation `number`.
-    pub(crate) fn has_made(self, mark: Mark, number: u32) -> bool {
-        let tag = mark.tag();
+    /// Whether the member has sealed the token, at any time up to the isolation `number`.
+    pub(crate) fn has_sealed(self, provenance: Provenance, number: u32) -> bool {
+        let tag = provenance.tag();
         tag & TAG_FLAG != 0 && tag.wrapping_sub(self.first) & !TAG_FLAG <= number.saturating_add(1)
     }
 }
