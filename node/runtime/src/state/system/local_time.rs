@@ -4,6 +4,12 @@
 //! *Local time* counts the milliseconds for which a member has existed, whether it ran or not. An
 //! *origin* is the local time at which log time would have been 0. It stays the same while the
 //! cluster has a leader, so a healthy member has nothing to save. An outage raises it.
+//!
+//! Two rules use local time:
+//!
+//! - A member is cut off once its latest [`contact`] is older than the isolation limit.
+//! - A credential expires by the local time minus the origin at its issue. The member keeps the
+//!   earlier origins as [`outages`], and a token's [`provenance`] selects or carries its origin.
 
 mod clock;
 mod contact;

@@ -419,8 +419,7 @@ impl SharedState {
     /// leader, so the estimate then runs ahead, and the next leader's entries set it back.
     /// Session tokens expire by this estimate, because for them an early expiry is the safe error.
     pub fn now(&self) -> LogTime {
-        let current = self.read();
-        LogTime(current.position.time.0.saturating_add(self.elapsed_ms(&current)))
+        self.estimate(&self.read())
     }
 
     /// Like [`now`](Self::now), but the estimate stops advancing [`EXTRAPOLATION_MS_MAX`] after the
@@ -620,6 +619,10 @@ impl SharedState {
             current.applied_at_ms = self.clock.now();
             current.after_advance();
         }
+    }
+
+    fn estimate(&self, current: &AppliedState) -> LogTime {
+        LogTime(current.position.time.0.saturating_add(self.elapsed_ms(current)))
     }
 
     fn elapsed_ms(&self, current: &AppliedState) -> u64 {

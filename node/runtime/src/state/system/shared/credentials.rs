@@ -110,10 +110,11 @@ impl SharedState {
 
     /// Like [`now`](Self::now), plus the outages that have followed the issue of a session token.
     pub(crate) fn now_for_token(&self, provenance: Provenance, issued: u64) -> LogTime {
-        let estimate = self.now();
         let current = self.read();
+        let estimate = self.estimate(&current);
         let now_ms = self.clock.now();
 
+        // A token with this member's tag carries its own origin.
         if current.tags.has_sealed(provenance, current.local_time.contact.isolations()) {
             let lost_ms = provenance.lost_ms(self.estimated_origin(&current));
             return to_log_time(LocalMs::from(estimate.0) + lost_ms);
@@ -184,8 +185,8 @@ impl SharedState {
 
     /// Returns the origin according to this member's estimate of the log time.
     fn estimated_origin(&self, current: &AppliedState) -> LocalMs {
-        let estimate = current.position.time.0.saturating_add(self.elapsed_ms(current));
-        current.local_clock.at(self.clock.now()) - LocalMs::from(estimate)
+        let estimate = self.estimate(current);
+        current.local_clock.at(self.clock.now()) - LocalMs::from(estimate.0)
     }
 }
 
