@@ -10,9 +10,12 @@ use crate::cluster::error::Error;
 use crate::handle::read::ReadOptions;
 use crate::handle::{Node, ProposeOptions};
 use crate::state::retries::IDEMPOTENCY_KEYS_MAX;
-use crate::testing::{Cluster, Medium, key_ring};
-use holm_raft_core::Index;
+use crate::storage::member_files::MemberFiles;
+use crate::testing::{Cluster, Medium, key_ring, wait_until};
+use holm_raft_core::{Incarnation, Index, MemberId, NodeId};
+use holm_state::digest::digest;
 use holm_store::store::{Command, Store};
+use holm_wal::{CommitHint, Identity};
 use std::io::{Read, Write};
 use std::path::Path;
 use std::sync::{Arc, Mutex};
@@ -37,6 +40,29 @@ fn seal(sessions: &Sessions<Store>, user: &str) -> String {
 
 fn opens(sessions: &Sessions<Store>, token: &str) -> bool {
     sessions.opener().open_local::<()>(token).is_ok()
+}
+
+/// Waits until the files of all members have their local time, and the current commit index.
+async fn wait_until_saved(cluster: &Cluster<Store>) {
+    let applied = |node: &Node<Store>| node.handle.system.with_state(|_, position| position.index);
+    let committed = cluster.nodes().map(applied).max().unwrap();
+
+    for node in cluster.nodes() {
+        let disk = cluster.disk(node.id()).attach();
+        let incarnation = Incarnation(node.status_now().incarnation.0);
+        let member = MemberId::new(NodeId(node.id()), incarnation);
+        let identity = Identity { cluster: digest(node.handle.system.name().as_bytes()), member };
+
+        // Without a leader, a restarted member applies its log only up to the commit hint.
+        let has_hint = || {
+            let hint = CommitHint::open(Arc::clone(&disk), identity);
+            hint.committed_entries().iter().any(|entry| entry.index >= committed)
+        };
+        wait_until(async || applied(node) >= committed && has_hint()).await;
+
+        let file = || MemberFiles::load(&*disk, member).unwrap().isolation;
+        wait_until(async || node.handle.system.is_local_time_saved(&file())).await;
+    }
 }
 
 /// Kills members, and starts them again with wall clocks that show a later time.

@@ -1,7 +1,7 @@
 //! Tests of the isolation limit: a member without contact stops opening the sessions that may have
 //! been revoked, and a member with contact never does.
 
-use super::{MINUTE, SECOND, opens, restart_after, seal, sessions, start};
+use super::{MINUTE, SECOND, opens, restart_after, seal, sessions, start, wait_until_saved};
 use crate::Clock;
 use crate::cluster::members::{Change, Promotion};
 use crate::session::{Refused, SealError, SessionOptions};
@@ -57,7 +57,7 @@ async fn cut_off_member_opens_only_later_logins() {
 async fn only_one_request_waits_for_contact() {
     let mut cluster = start(3).await;
     let token = seal(&sessions(&cluster[1]).await, "ada");
-    sleep(2 * SECOND).await;
+    wait_until_saved(&cluster).await;
     cluster.isolate(1);
     restart_after(&mut cluster, [1], 10 * MINUTE).await;
     let member = sessions(&cluster[1]).await;
@@ -90,6 +90,8 @@ async fn cut_off_members_refuse_each_others_logins() {
     let members = [sessions(&cluster[1]).await, sessions(&cluster[2]).await];
     cluster.isolate(1);
     cluster.isolate(2);
+
+    // The isolation has lasted for a while, so no confirmation is still in transit.
     sleep(SECOND).await;
     cluster.advance_clocks(6 * MINUTE);
 
@@ -101,7 +103,7 @@ async fn cut_off_members_refuse_each_others_logins() {
 async fn restarts_do_not_extend_the_limit() {
     let mut cluster = start(3).await;
     let token = seal(&sessions(&cluster[1]).await, "ada");
-    sleep(2 * SECOND).await;
+    wait_until_saved(&cluster).await;
 
     // Healthy members save nothing, so after an hour only the log tells of the recent contact.
     for _ in 0..60 {
@@ -111,7 +113,7 @@ async fn restarts_do_not_extend_the_limit() {
         }
         sleep(SECOND / 2).await;
     }
-    sleep(2 * SECOND).await;
+    wait_until_saved(&cluster).await;
     cluster.isolate(1);
 
     // No run is long enough for a save.
@@ -133,7 +135,7 @@ async fn member_with_a_wrong_clock_is_cut_off_until_contact() {
     for wrong_clock in wrong_clocks {
         let mut cluster = start(3).await;
         let token = seal(&sessions(&cluster[1]).await, "ada");
-        sleep(2 * SECOND).await;
+        wait_until_saved(&cluster).await;
 
         cluster.isolate(1);
         cluster.kill(1);
@@ -197,7 +199,7 @@ async fn single_member_is_never_cut_off() {
     cluster.clock(1).advance(60 * MINUTE);
     assert!(opens(&member, &token), "after a suspension");
 
-    sleep(2 * SECOND).await;
+    wait_until_saved(&cluster).await;
     cluster.kill(1);
     cluster.clock(1).set_wall_time(Duration::ZERO);
     assert!(opens(&sessions(&cluster.restart(1).await).await, &token));

@@ -1,10 +1,10 @@
 //! Tests that sessions and tickets age while the cluster is off, and that a wrong wall clock costs
 //! nothing else.
 
-use super::{HOUR, MINUTE, SECOND, opens, restart_after, seal, sessions, start};
+use super::{HOUR, MINUTE, SECOND, opens, restart_after, seal, sessions, start, wait_until_saved};
 use crate::session::TicketError;
 use crate::testing::{Cluster, key_ring, wait_until};
-use crate::{Clock, ReadOptions};
+use crate::{Clock, Node, ReadOptions};
 use holm_store::store::Store;
 use std::time::Duration;
 use tokio::time::sleep;
@@ -36,9 +36,14 @@ impl Credentials {
 }
 
 async fn switch_off(cluster: &mut Cluster<Store>, duration: Duration) {
-    sleep(2 * SECOND).await;
+    wait_until_saved(cluster).await;
     restart_after(cluster, [1, 2, 3], duration).await;
     cluster.leader().await;
+}
+
+/// Waits for the clock entry that follows a jump of the clocks.
+async fn wait_for_entry(node: &Node<Store>) {
+    wait_until(async || !node.handle.system.is_isolated()).await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -67,12 +72,13 @@ async fn credentials_age_by_the_outages_since_their_issue() {
 async fn login_at_a_cut_off_member_keeps_its_age_after_contact() {
     let mut cluster = start(3).await;
     sessions(&cluster[1]).await;
-    sleep(2 * SECOND).await;
+    wait_until_saved(&cluster).await;
     cluster.isolate(1);
     restart_after(&mut cluster, [1, 2, 3], HOUR).await;
     let login = seal(&sessions(&cluster[1]).await, "ada");
 
-    switch_off(&mut cluster, 5 * HOUR).await;
+    restart_after(&mut cluster, [1, 2, 3], 5 * HOUR).await;
+    cluster.leader().await;
     cluster.heal();
     cluster[1].handle.catch_up().await.unwrap();
 
@@ -84,7 +90,10 @@ async fn login_at_a_cut_off_member_keeps_its_age_after_contact() {
 async fn token_from_after_the_last_entry_ages_too() {
     let mut cluster = start(3).await;
     let member = sessions(&cluster[1]).await;
-    sleep(2 * SECOND).await;
+    wait_until_saved(&cluster).await;
+
+    // The token gets a later log time than any entry.
+    sleep(SECOND).await;
     let token = seal(&member, "ada");
 
     restart_after(&mut cluster, [1, 2, 3], 13 * HOUR).await;
@@ -115,7 +124,7 @@ async fn credentials_age_without_a_quorum() {
 async fn login_at_a_cut_off_member_ages_while_it_is_off() {
     let mut cluster = start(3).await;
     sessions(&cluster[1]).await;
-    sleep(2 * SECOND).await;
+    wait_until_saved(&cluster).await;
     cluster.isolate(1);
     restart_after(&mut cluster, [1], YEAR).await;
 
@@ -130,12 +139,12 @@ async fn login_at_a_cut_off_member_ages_while_it_is_off() {
 async fn absence_of_one_member_ages_nothing() {
     let mut cluster = start(3).await;
     let credentials = Credentials::issue(&cluster).await;
-    sleep(2 * SECOND).await;
+    wait_until_saved(&cluster).await;
     cluster.kill(3);
     cluster.leader().await;
 
     cluster.advance_clocks(7 * HOUR);
-    sleep(2 * SECOND).await;
+    wait_for_entry(&cluster[1]).await;
     restart_after(&mut cluster, [3], 7 * HOUR).await;
     assert_eq!(credentials.present(&cluster, 3).await, [true; 2]);
 }
@@ -145,13 +154,13 @@ async fn outage_right_after_a_late_entry_counts() {
     let mut cluster = start(3).await;
     let [_, follower, _] = cluster.leader_and_followers().await;
     let credentials = Credentials::issue(&cluster).await;
-    sleep(2 * SECOND).await;
+    wait_until_saved(&cluster).await;
 
     // The follower confirms its state before the leader's next entry arrives, late but not lost.
     let system = &cluster[follower].handle.system;
     cluster.advance_clocks(2 * MINUTE);
     system.confirm_current(cluster.clock(follower).now());
-    sleep(2 * SECOND).await;
+    wait_for_entry(&cluster[follower]).await;
     let later = Credentials::issue(&cluster).await;
 
     switch_off(&mut cluster, 13 * HOUR).await;
@@ -186,7 +195,7 @@ async fn clock_that_was_wrong_once_spares_claims_keys_and_new_credentials() {
         let set_clocks = |cluster: &Cluster<Store>, time| {
             (1..=3).for_each(|id| cluster.clock(id).set_wall_time(time));
         };
-        sleep(2 * SECOND).await;
+        wait_until_saved(&cluster).await;
         (1..=3).for_each(|id| cluster.kill(id));
         set_clocks(&cluster, wrong_clock(right_time));
         restart_after(&mut cluster, [1, 2, 3], Duration::ZERO).await;

@@ -160,6 +160,13 @@ impl SharedState {
             || (has_ended_isolation && current.state.keys.policy().is_some())
     }
 
+    /// Whether the state is confirmed, and `file` has all that a restart needs of the local time.
+    #[cfg(test)]
+    pub(crate) fn is_local_time_saved(&self, file: &super::IsolationRecord) -> bool {
+        let is_newest = file.local_time.saved_at == self.read().saved_local_time.saved_at;
+        is_newest && !self.needs_confirmation() && !self.has_unsaved_expiry()
+    }
+
     /// Returns the local time for saving.
     pub(super) fn take_local_time(&self, current: &mut AppliedState) -> LocalTime {
         current.local_time.saved_at = current.local_clock.read(&*self.clock);
