@@ -594,6 +594,8 @@ holm_raft_core::mutations! {
     UnconfirmedRevocationIgnored,
     /// A member without contact opens all sessions until they expire.
     CutOffMemberOpensAllSessions,
+    /// A member confirms its state only once, and so counts as cut off although it has contact.
+    ContactConfirmedOnlyOnce,
     /// A member that restarts without contact opens all sessions.
     RestartEndsIsolation,
     /// A session that a member refreshes early in an isolation counts as a login there.

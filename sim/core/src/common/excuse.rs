@@ -52,6 +52,8 @@ excuses! {
         "Only encrypted links protect against a faulty relay that duplicates the call.";
     LimitReached: "docs/guide/guarantees.md",
         "A request that finds a queue or a table full fails with an error that names the limit.";
+    MemberAway: "docs/guide/sessions.md",
+        "Nor does it count one for a credential that was issued while the member was away";
     MemberStopped: "node/runtime/src/cluster/error.rs",
         "The node has stopped. A proposal that was in flight may or may not take effect.";
     ReplyEvicted: "docs/guide/guarantees.md", "A full cache evicts replies above 1 MiB";

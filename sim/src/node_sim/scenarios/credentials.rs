@@ -6,16 +6,13 @@
 
 mod cut_off;
 mod outage;
+mod process;
 
 use crate::common::excuse::Excuse;
 use crate::node_sim::context::disturbances::{Disturbances, SAMPLE_INTERVAL};
 use crate::node_sim::context::findings::has_violation;
 use crate::node_sim::context::wait_until;
 use crate::node_sim::faults::Nemesis;
-use crate::node_sim::workloads::tokens;
-use crate::node_sim::world::member::Member;
-use crate::node_sim::world::register::Register;
-use holm_runtime::session::{SessionOptions, Sessions};
 use std::time::Duration;
 
 /// The lifetime of the scenario's sessions.
@@ -35,19 +32,6 @@ pub(crate) async fn check(nemesis: &Nemesis) {
     }
     nemesis.check_liveness().await;
     nemesis.wait_for_redundancy().await;
-}
-
-/// Returns the sessions of a member, with the default isolation limit, once the member has replayed
-/// its log. Returns `None` if the member stops, as it does when its database crashes.
-async fn sessions_at(nemesis: &Nemesis, member: &Member) -> Option<Sessions<Register>> {
-    wait_until(nemesis.recovery_timeout(), SAMPLE_INTERVAL, || member.is_up()).await;
-    let node = member.running()?;
-    node.read_local(|_| ()).await.ok()?;
-
-    // Other values for the keys would replace those of the clients.
-    let SessionOptions { rotation, grace, .. } = tokens::options();
-    let options = SessionOptions { life: LIFE, rotation, grace, ..SessionOptions::new("visit") };
-    node.sessions(options).await.ok()
 }
 
 /// Lets `duration` pass on all machines at once.

@@ -225,7 +225,7 @@ fn check_session_error(member: u64, error: &SessionError) {
     }
 }
 
-fn tolerate_in_session<T>(member: u64, result: Result<T, SessionError>) -> Option<T> {
+pub(crate) fn tolerate_in_session<T>(member: u64, result: Result<T, SessionError>) -> Option<T> {
     result.inspect_err(|error| check_session_error(member, error)).ok()
 }
 

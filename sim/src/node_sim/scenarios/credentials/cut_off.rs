@@ -4,19 +4,17 @@
 //! Invariants:
 //! - Five minutes after the revocation, the member opens no token that descends from the session.
 //! - The member opens a token that it has just issued.
-//! - No other member refuses a valid session, and nor does this one once it has contact again.
+//! - A member with a quorum is not cut off, and opens a valid session. That holds for another
+//!   member throughout the isolation, and for this one afterwards.
 
-use super::{sessions_at, settle, skip};
+use super::process::{Process, wait_for_node};
+use super::{settle, skip};
 use crate::common::excuse::Excuse;
-use crate::node_sim::context::disturbances::SAMPLE_INTERVAL;
 use crate::node_sim::context::findings::{count_event, ensure, may_be_corrupt, trace_note};
-use crate::node_sim::context::wait_until;
 use crate::node_sim::faults::Nemesis;
-use crate::node_sim::workloads::tokens::VALID_ACCEPTED;
+use crate::node_sim::workloads::tokens::{VALID_ACCEPTED, tolerate_in_session};
 use crate::node_sim::world::host::WallClockError;
 use crate::node_sim::world::member::{Member, configured};
-use crate::node_sim::world::register::Register;
-use holm_runtime::session::Sessions;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
@@ -52,14 +50,15 @@ impl Theft {
     }
 
     /// Presents all tokens, and keeps a refreshed and a resealed copy of the newest that opens.
-    fn present(&mut self, member: u64, sessions: &Sessions<Register>) {
+    fn present(&mut self, process: &Process<'_>) {
+        let Process { member, sessions, .. } = process;
         let opener = sessions.opener();
         let newest = self.tokens.iter().rev().find_map(|token| opener.open_local::<u8>(token).ok());
         let Some(opened) = newest else { return };
 
         let age = self.age();
         ensure(age <= ISOLATION_LIMIT, BOUNDED, || {
-            format!("member {member} opens a session {age:?} after its revocation")
+            format!("member {} opens a session {age:?} after its revocation", member.node)
         });
         self.tokens.extend(sessions.sealer().reseal(&opened));
         self.tokens.extend(sessions.sealer().seal_for(THIEF, &opened.state));
@@ -75,13 +74,17 @@ pub(super) async fn check(nemesis: &Nemesis) {
         return Excuse::NoMajority.count();
     };
     let others = configured(&nemesis.members).filter(|other| other.node != member.node);
-    let Some(other) = nemesis.pick(others.filter(has_data)) else { return };
+    let Some(other) = nemesis.pick(others.filter(has_data)) else {
+        return Excuse::NoMajority.count();
+    };
 
-    let Some(sessions) = sessions_at(nemesis, member).await else { return };
-    let Ok(stolen) = sessions.sealer().seal_for(THIEF, &0_u8) else { return };
-    let Ok(valid) = sessions.sealer().seal_for(USER, &0_u8) else { return };
-    drop(sessions);
-    if !settle(nemesis).await {
+    let Some(process) = Process::of(nemesis, member).await else { return };
+    let Some(stolen) = process.seal(Some(THIEF)) else { return };
+    let Some(valid) = process.seal(Some(USER)) else { return };
+    drop(process);
+
+    // While faults continue, the others may need this member for their quorum.
+    if Excuse::NoMajority.applies_if(!settle(nemesis).await) {
         return;
     }
 
@@ -90,8 +93,10 @@ pub(super) async fn check(nemesis: &Nemesis) {
         nemesis.net.cut(from, to);
     }
     if let Some(theft) = revoke(nemesis, other, stolen).await {
-        check_isolation(nemesis, member, theft).await;
-        check_not_refused(nemesis, other, &valid).await;
+        check_isolation(nemesis, member, theft, other, &valid).await;
+        if let Some(process) = Process::of(nemesis, other).await {
+            process.check_accepts(&valid).await;
+        }
     }
 
     member.host.state.clock.set_wall_error(WallClockError::None);
@@ -106,8 +111,8 @@ async fn revoke(nemesis: &Nemesis, member: &Member, stolen: String) -> Option<Th
     const ATTEMPTS: u32 = 3;
 
     for _ in 0..ATTEMPTS {
-        wait_until(nemesis.recovery_timeout(), SAMPLE_INTERVAL, || member.is_up()).await;
-        if member.running()?.revoke_sessions(THIEF).await.is_ok() {
+        let node = wait_for_node(nemesis, member).await?;
+        if tolerate_in_session(member.node, node.revoke_sessions(THIEF).await).is_some() {
             let revoked_at = Instant::now();
             return Some(Theft { tokens: vec![stolen], revoked_at, skipped: Duration::ZERO });
         }
@@ -116,12 +121,22 @@ async fn revoke(nemesis: &Nemesis, member: &Member, stolen: String) -> Option<Th
     None
 }
 
-/// Lets the isolation pass in steps, during some of which the member has no power.
-async fn check_isolation(nemesis: &Nemesis, member: &Member, mut theft: Theft) {
+/// Lets the isolation pass in steps, during some of which the member has no power. The `other`
+/// member has a quorum, so it must keep opening the `valid` token.
+async fn check_isolation(
+    nemesis: &Nemesis,
+    member: &Member,
+    mut theft: Theft,
+    other: &Member,
+    valid: &str,
+) {
     let has_restarts = !nemesis.one_in(4);
     let has_wrong_clocks = nemesis.one_in(2);
 
     while theft.age() < ISOLATION {
+        // This comes before the step, because a member that is cut off catches up during the setup.
+        let connected = Process::of(nemesis, other).await;
+
         let step = Duration::from_secs(nemesis.between(20, 120));
         let is_off = has_restarts && nemesis.one_in(2);
         if is_off {
@@ -137,9 +152,12 @@ async fn check_isolation(nemesis: &Nemesis, member: &Member, mut theft: Theft) {
             member.host.restart();
         }
 
-        if let Some(sessions) = sessions_at(nemesis, member).await {
-            theft.present(member.node, &sessions);
-            check_login(member.node, &sessions);
+        if let Some(isolated) = Process::of(nemesis, member).await {
+            theft.present(&isolated);
+            check_login(&isolated);
+        }
+        if let Some(connected) = connected {
+            connected.check_not_cut_off(valid).await;
         }
 
         // Some runs are too short for the member to save anything.
@@ -148,36 +166,21 @@ async fn check_isolation(nemesis: &Nemesis, member: &Member, mut theft: Theft) {
     count_event("members cut off with a revoked session");
 }
 
-fn check_login(member: u64, sessions: &Sessions<Register>) {
-    let Ok(token) = sessions.sealer().seal_for(USER, &0_u8) else { return };
+fn check_login(process: &Process<'_>) {
+    let token = process.sessions.sealer().seal_for(USER, &0_u8);
+    let opener = process.sessions.opener();
+    let is_opened = token.is_ok_and(|token| opener.open_local::<u8>(&token).is_ok());
 
-    // A member that has lost entries may have lost any revocation.
-    let is_opened = sessions.opener().open_local::<u8>(&token).is_ok();
+    // A member that has lost entries may have lost any key or revocation.
     ensure(is_opened || Excuse::LostEntries.applies_if(may_be_corrupt()), VALID_ACCEPTED, || {
-        format!("the isolated member {member} refuses a session that it has just issued")
-    });
-}
-
-/// Checks that a member does not call a valid `token` invalid.
-async fn check_not_refused(nemesis: &Nemesis, member: &Member, token: &str) {
-    let Some(sessions) = sessions_at(nemesis, member).await else { return };
-    let opened = sessions.opener().open_if_decidable::<u8>(token).await;
-    ensure(opened.is_ok(), VALID_ACCEPTED, || {
-        format!("member {} refuses a valid session while another member is cut off", member.node)
+        format!("the isolated member {} can't issue and open a session", process.member.node)
     });
 }
 
 /// Checks that `member` opens a new session of `other` by itself, whatever its clock has shown.
 async fn check_contact(nemesis: &Nemesis, member: &Member, other: &Member) {
-    let Some(sessions) = sessions_at(nemesis, member).await else { return };
-    let Some(other_sessions) = sessions_at(nemesis, other).await else { return };
-    let Ok(token) = other_sessions.sealer().seal_for(USER, &0_u8) else { return };
-    let Some(node) = member.running() else { return };
-
-    let opens = || sessions.opener().open_local::<u8>(&token).is_ok();
-    let is_decided = || opens() || Excuse::MemberStopped.applies_if(!member.is_running(&node));
-    let is_decided = wait_until(nemesis.recovery_timeout(), SAMPLE_INTERVAL, is_decided).await;
-    ensure(is_decided, VALID_ACCEPTED, || {
-        format!("member {} refuses a new session, although it has contact again", member.node)
-    });
+    let Some(opener) = Process::of(nemesis, member).await else { return };
+    let Some(issuer) = Process::of(nemesis, other).await else { return };
+    let Some(token) = issuer.seal(Some(USER)) else { return };
+    opener.check_not_cut_off(&token).await;
 }

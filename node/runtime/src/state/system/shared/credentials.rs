@@ -61,6 +61,8 @@ impl SharedState {
         if !contact.is_confirmed() {
             return Some(0);
         }
+        bug!(ContactConfirmedOnlyOnce => return None);
+
         let staleness_ms = contact.staleness_ms(current.local_clock.at(self.clock.now()));
         Some(u64::try_from(CONFIRMATION_INTERVAL_MS - staleness_ms).unwrap_or(0))
     }
