@@ -41,14 +41,12 @@ use crate::cluster::placement::Placement;
 use crate::cluster::problem::StateProblem;
 use crate::config::metrics::Metrics;
 use crate::config::stop::Stop;
-use crate::handle::read::ReadOptions;
 use crate::handle::writes::client::Client;
 use crate::health::fault_tolerance::FaultTolerance;
 use crate::health::status::Status;
 use crate::state::envelope::Body;
 use crate::state::reply::Applied;
 use bytes::Bytes;
-use holm_raft_core::bug;
 use holm_state::codec;
 use holm_transport::KeyRing;
 use std::fmt;
@@ -261,10 +259,7 @@ impl<S: StateMachine> Node<S> {
     /// # Errors
     /// As for [`read`](Self::read).
     pub async fn epoch(&self) -> Result<u64, Error> {
-        // A new member learns the epoch only when it applies an entry, so catch up first.
-        self.handle.read_barrier(ReadOptions::default()).await?;
-        bug!(EpochNotReported => return Ok(0));
-        Ok(self.handle.system.epoch())
+        self.handle.epoch().await
     }
 
     /// Estimates the time until `expiry`, a [log time](crate::Position::time) at which something in
@@ -280,7 +275,6 @@ impl<S: StateMachine> Node<S> {
     /// simulation, the seed determines the number.
     #[must_use]
     pub fn random(&self) -> u64 {
-        bug!(RandomTakenFromClock => return self.handle.clock.now());
         self.handle.random()
     }
 
@@ -332,9 +326,6 @@ impl<S: StateMachine> Node<S> {
     /// Waits until the member has stopped, and returns the reason. A member also stops when its
     /// tokio runtime is dropped.
     pub async fn stopped(&self) -> Stop {
-        bug!(ShutdownReportedAsFault => if let Stop::Shutdown = self.handle.stopped().await {
-            return Stop::Fault("the driver's task has ended".into());
-        });
         self.handle.stopped().await
     }
 

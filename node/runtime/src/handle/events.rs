@@ -7,7 +7,7 @@ mod subscription;
 
 pub use subscription::Subscription;
 
-use crate::handle::Node;
+use crate::handle::Handle;
 use holm_state::outbox::read::has_changed_epoch;
 use holm_state::{Outbox, StateMachine};
 use std::sync::{Arc, Once};
@@ -15,21 +15,19 @@ use std::sync::{Arc, Once};
 /// Clones the outbox of a state, which takes constant time.
 type Selector<S, E> = Arc<dyn Fn(&S) -> Outbox<E> + Send + Sync>;
 
-impl<S: StateMachine> Node<S> {
-    /// Wraps the application's accessor, and detects an outbox that was not told of a new epoch.
-    fn outbox_selector<E: Clone + 'static>(
-        &self,
-        select: impl Fn(&S) -> &Outbox<E> + Send + Sync + 'static,
-    ) -> Selector<S, E> {
-        let system = Arc::clone(&self.handle.system);
-        Arc::new(move |state: &S| {
-            let outbox = select(state);
-            if system.epoch() != 0 && outbox.last_position() > 0 && !has_changed_epoch(outbox) {
-                warn_of_missed_epoch();
-            }
-            outbox.clone()
-        })
-    }
+/// Wraps the application's accessor, and detects an outbox that was not told of a new epoch.
+fn outbox_selector<S: StateMachine, E: Clone + 'static>(
+    node: &Handle,
+    select: impl Fn(&S) -> &Outbox<E> + Send + Sync + 'static,
+) -> Selector<S, E> {
+    let system = Arc::clone(&node.system);
+    Arc::new(move |state: &S| {
+        let outbox = select(state);
+        if system.epoch() != 0 && outbox.last_position() > 0 && !has_changed_epoch(outbox) {
+            warn_of_missed_epoch();
+        }
+        outbox.clone()
+    })
 }
 
 fn warn_of_missed_epoch() {

@@ -74,7 +74,7 @@ pub struct Shared {
     /// The state that [`backup`](Node::backup) needs.
     pub(super) backups: Arc<BackupState>,
     /// Limits the number of open [`Watch`](crate::Watch) streams.
-    pub(super) watch_budget: Arc<MemoryBudget>,
+    pub(crate) watch_budget: Arc<MemoryBudget>,
     pub(crate) metrics: Arc<MetricsRecorder>,
     /// The dialing rules of this member's topology, which are not replicated.
     pub links: Vec<Link>,
@@ -164,6 +164,7 @@ impl Handle {
 
     /// Implements [`Node::random`].
     pub fn random(&self) -> u64 {
+        bug!(RandomTakenFromClock => return self.clock.now());
         self.entropy.draw()
     }
 
@@ -204,7 +205,11 @@ impl Handle {
 
     /// Implements [`Node::stopped`].
     pub async fn stopped(&self) -> Stop {
-        self.wait_for_status(|_| self.stopped.borrow().clone()).await
+        let stop = self.wait_for_status(|_| self.stopped.borrow().clone()).await;
+        bug!(ShutdownReportedAsFault => if let Stop::Shutdown = stop {
+            return Stop::Fault("the driver's task has ended".into());
+        });
+        stop
     }
 
     /// Sends a request to the driver, and waits for the response without a timeout.

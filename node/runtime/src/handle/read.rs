@@ -92,8 +92,7 @@ impl<S: StateMachine> Node<S> {
         &self,
         read: impl FnOnce(&S) -> R + Send + 'static,
     ) -> Result<R, Error> {
-        let options = ReadOptions::default();
-        self.read_with(options, read).await.map(|result| result.value)
+        self.read_with(ReadOptions::default(), read).await.map(|result| result.value)
     }
 
     /// Performs a lease read (Raft thesis §6.4.1). A leader with a valid lease serves the read
@@ -168,12 +167,29 @@ impl<S: StateMachine> Node<S> {
         options: ReadOptions,
         read: impl FnOnce(&S) -> R + Send + 'static,
     ) -> Result<ReadResult<R>, Error> {
-        let timeout = self.handle.caller_timeout(options.timeout);
-        self.handle.read_any(options.consistency, timeout, move |state| read(downcast(state))).await
+        self.handle.read_with(options, read).await
     }
 }
 
 impl Handle {
+    /// Implements [`Node::read_with`]. `S` is the member's state machine.
+    pub(crate) async fn read_with<S: StateMachine, R: Send + 'static>(
+        &self,
+        options: ReadOptions,
+        read: impl FnOnce(&S) -> R + Send + 'static,
+    ) -> Result<ReadResult<R>, Error> {
+        let timeout = self.caller_timeout(options.timeout);
+        self.read_any(options.consistency, timeout, move |state| read(downcast(state))).await
+    }
+
+    /// Implements [`Node::epoch`].
+    pub(crate) async fn epoch(&self) -> Result<u64, Error> {
+        // A new member learns the epoch only when it applies an entry, so catch up first.
+        self.read_barrier(ReadOptions::default()).await?;
+        bug!(EpochNotReported => return Ok(0));
+        Ok(self.system.epoch())
+    }
+
     /// Waits until this member's state has the consistency in `options`.
     ///
     /// # Errors
@@ -328,6 +344,43 @@ fn or_resume_panic<T>(result: thread::Result<T>) -> T {
 /// A stream of the results of a closure on a member's state. Created by [`Node::watch`].
 ///
 /// With the feature `stream`, a watch implements the trait `Stream` of `futures`.
+///
+/// ```
+/// # extern crate holm_runtime as holm;
+/// use holm::{Config, Node, StateMachine, Table};
+///
+/// /// Where a proxy sends requests, by path.
+/// #[derive(Clone, Default, serde::Serialize, serde::Deserialize)]
+/// struct Routes(Table<String, String>);
+///
+/// impl StateMachine for Routes {
+///     type Command = (String, String);
+///     type Reply = u64;
+///     type Snapshot = Self;
+///     fn apply(&mut self, (path, target): (String, String)) -> u64 {
+///         self.0.insert(path, target)
+///     }
+///     fn snapshot(&self) -> Self {
+///         self.clone()
+///     }
+///     fn restore(snapshot: Self) -> Self {
+///         snapshot
+///     }
+/// }
+///
+/// # #[tokio::main(flavor = "current_thread")]
+/// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+/// let mut nodes = Vec::new();
+/// for config in Config::local_cluster(3).await? {
+///     nodes.push(Node::open(config, Routes::default()).await?);
+/// }
+/// // The third member observes a write that is made through the first.
+/// let mut target = nodes[2].watch(|routes: &Routes| routes.0.get("/").cloned())?;
+/// nodes[0].propose(("/".into(), "10.0.0.7".into())).await?;
+/// assert_eq!(target.next().await.as_deref(), Some("10.0.0.7"));
+/// # Ok(())
+/// # }
+/// ```
 pub struct Watch<S: StateMachine, R> {
     /// A weak sender, so that the stream does not keep the member running.
     requests: mpsc::WeakSender<DriverRequest>,
@@ -365,44 +418,7 @@ impl<S: StateMachine> Node<S> {
     /// [`Watch::next`] resumes the panic and the stream ends. The member keeps running.
     ///
     /// The local state may lag behind other members. Dropping the stream ends it. A stream does not
-    /// keep the member running.
-    ///
-    /// ```
-    /// # extern crate holm_runtime as holm;
-    /// use holm::{Config, Node, StateMachine, Table};
-    ///
-    /// /// Where a proxy sends requests, by path.
-    /// #[derive(Clone, Default, serde::Serialize, serde::Deserialize)]
-    /// struct Routes(Table<String, String>);
-    ///
-    /// impl StateMachine for Routes {
-    ///     type Command = (String, String);
-    ///     type Reply = u64;
-    ///     type Snapshot = Self;
-    ///     fn apply(&mut self, (path, target): (String, String)) -> u64 {
-    ///         self.0.insert(path, target)
-    ///     }
-    ///     fn snapshot(&self) -> Self {
-    ///         self.clone()
-    ///     }
-    ///     fn restore(snapshot: Self) -> Self {
-    ///         snapshot
-    ///     }
-    /// }
-    ///
-    /// # #[tokio::main(flavor = "current_thread")]
-    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    /// let mut nodes = Vec::new();
-    /// for config in Config::local_cluster(3).await? {
-    ///     nodes.push(Node::open(config, Routes::default()).await?);
-    /// }
-    /// // The third member observes a write that is made through the first.
-    /// let mut target = nodes[2].watch(|routes: &Routes| routes.0.get("/").cloned())?;
-    /// nodes[0].propose(("/".into(), "10.0.0.7".into())).await?;
-    /// assert_eq!(target.next().await.as_deref(), Some("10.0.0.7"));
-    /// # Ok(())
-    /// # }
-    /// ```
+    /// keep the member running. [`Watch`] has an example.
     ///
     /// # Errors
     /// [`Error::Busy`] if this member already has
@@ -411,27 +427,27 @@ impl<S: StateMachine> Node<S> {
         &self,
         select: impl FnMut(&S) -> Option<R> + Send + 'static,
     ) -> Result<Watch<S, R>, Error> {
-        self.watch_within(&self.handle.watch_budget, select)
+        Watch::new(&self.handle, &self.handle.watch_budget, select)
     }
+}
 
-    /// Like [`watch`](Self::watch), but counts the stream against `budget`.
-    pub(super) fn watch_within<R: Send + 'static>(
-        &self,
+impl<S: StateMachine, R: Send + 'static> Watch<S, R> {
+    /// Implements [`Node::watch`], and counts the stream against `budget`.
+    pub(crate) fn new(
+        node: &Handle,
         budget: &Arc<MemoryBudget>,
         select: impl FnMut(&S) -> Option<R> + Send + 'static,
-    ) -> Result<Watch<S, R>, Error> {
-        self.handle.require_data()?;
+    ) -> Result<Self, Error> {
+        node.require_data()?;
         let reservation = budget.reserve(1);
         let reservation = reservation.ok_or(Error::Busy { limit: Limit::Watches.name() })?;
 
         bug!(WatchSlotLeaks => std::mem::forget(budget.reserve(1)));
         let closure = Some(Closure { select: Box::new(select), last_index: None });
-        let requests = self.handle.requests.downgrade();
-        Ok(Watch { requests, closure, in_flight: None, _reservation: reservation })
+        let requests = node.requests.downgrade();
+        Ok(Self { requests, closure, in_flight: None, _reservation: reservation })
     }
-}
 
-impl<S: StateMachine, R: Send + 'static> Watch<S, R> {
     /// Waits until the closure returns `Some`, and returns that value. Returns `None` once the
     /// member has stopped. This method is cancel safe: if the future is dropped, the next call
     /// returns the result.

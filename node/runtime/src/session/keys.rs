@@ -62,18 +62,22 @@ impl<S: StateMachine> Node<S> {
     /// Returns the API for managing session keys.
     #[must_use]
     pub fn session_keys(&self) -> Keys<S> {
-        Keys { node: self.clone() }
+        Keys::new(&self.handle)
     }
 }
 
 impl Handle {
     /// Like [`Node::session_keys`].
     pub fn session_keys(&self) -> Keys<Untyped> {
-        Keys { node: self.clone().into_node() }
+        Keys::new(self)
     }
 }
 
 impl<S: StateMachine> Keys<S> {
+    pub(crate) fn new(node: &Handle) -> Self {
+        Self { node: node.clone().into_node() }
+    }
+
     /// Lists all session keys, oldest first, with a linearizable read. The list is empty until
     /// sessions are first used.
     ///

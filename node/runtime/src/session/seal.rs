@@ -224,37 +224,7 @@ impl<S: StateMachine> Node<S> {
     /// If an option is invalid, [`SessionError::NoSecret`], [`Error::Witness`] or
     /// [`Error::Stopped`].
     pub async fn sessions(&self, options: SessionOptions) -> Result<Sessions<S>, SessionError> {
-        options.check()?;
-        if self.handle.system.secrets().is_none() {
-            return Err(SessionError::NoSecret);
-        }
-
-        let key_cache = KeyCache::new(Arc::clone(&self.handle.system));
-        setup::run(&self.handle, options.policy(), &key_cache).await?;
-
-        // Tokens with an unknown key are decrypted with this key, so that all refusals take equally
-        // long.
-        let dummy_key = SecretKey::try_from(&[0; 32][..]).expect("a ChaCha20 key has 32 bytes");
-        let shared = SessionShared {
-            system: Arc::clone(&self.handle.system),
-            key_cache,
-            context: OnceLock::new(),
-            cookie: Cookie::new(&options),
-            dummy_key: Arc::new(dummy_key),
-            lifetime_s: u32::try_from(options.life.as_secs()).expect("the lifetime was validated"),
-            entropy: Arc::clone(&self.handle.entropy),
-            supported_version: self.handle.supported_state_version(),
-            refused: AtomicU64::new(0),
-            has_catch_up_failed: AtomicBool::new(false),
-            options,
-        };
-
-        // A member that has just started is cut off until its first confirmation, which is near if
-        // there is a leader. If it fails, the next call of `open` tries again.
-        if shared.is_cut_off() && self.handle.has_leader() {
-            let _ = self.handle.catch_up().await;
-        }
-        Ok(Sessions { node: self.clone(), shared: Arc::new(shared) })
+        Sessions::new(&self.handle, options).await
     }
 
     /// Revokes all sessions of `subject`, such as a user id ("log out everywhere"). Each member
@@ -300,6 +270,41 @@ impl Handle {
 }
 
 impl<S: StateMachine> Sessions<S> {
+    /// Implements [`Node::sessions`].
+    pub(crate) async fn new(node: &Handle, options: SessionOptions) -> Result<Self, SessionError> {
+        options.check()?;
+        if node.system.secrets().is_none() {
+            return Err(SessionError::NoSecret);
+        }
+
+        let key_cache = KeyCache::new(Arc::clone(&node.system));
+        setup::run(node, options.policy(), &key_cache).await?;
+
+        // Tokens with an unknown key are decrypted with this key, so that all refusals take equally
+        // long.
+        let dummy_key = SecretKey::try_from(&[0; 32][..]).expect("a ChaCha20 key has 32 bytes");
+        let shared = SessionShared {
+            system: Arc::clone(&node.system),
+            key_cache,
+            context: OnceLock::new(),
+            cookie: Cookie::new(&options),
+            dummy_key: Arc::new(dummy_key),
+            lifetime_s: u32::try_from(options.life.as_secs()).expect("the lifetime was validated"),
+            entropy: Arc::clone(&node.entropy),
+            supported_version: node.supported_state_version(),
+            refused: AtomicU64::new(0),
+            has_catch_up_failed: AtomicBool::new(false),
+            options,
+        };
+
+        // A member that has just started is cut off until its first confirmation, which is near if
+        // there is a leader. If it fails, the next call of `open` tries again.
+        if shared.is_cut_off() && node.has_leader() {
+            let _ = node.catch_up().await;
+        }
+        Ok(Self { node: node.clone().into_node(), shared: Arc::new(shared) })
+    }
+
     /// Returns a [`Sealer`], which creates tokens.
     #[must_use]
     pub fn sealer(&self) -> Sealer {

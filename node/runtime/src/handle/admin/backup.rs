@@ -73,29 +73,9 @@ impl<S: StateMachine> Node<S> {
     pub async fn backup_to<W: Write + Send + 'static>(
         &self,
         options: ReadOptions,
-        mut writer: W,
+        writer: W,
     ) -> Result<(Index, W), Error> {
-        let (StateCopy { meta, encode }, reservation) = self.handle.copy_state(options).await?;
-        let cancel_on_drop = CancelOnDrop::default();
-        let control = cancel_on_drop.0.clone();
-
-        let backups = Arc::clone(&self.handle.backups);
-        let machine = self.handle.machine_in_backups();
-        let write = move || {
-            let _reservation = reservation;
-            let data =
-                encode(BUFFERED_BYTES_MAX, &control).map_err(|error| encode_error(&error))?;
-
-            let BackupState { cluster, member, .. } = &*backups;
-            let file = BackupWriter::new(cluster, machine.as_ref(), *member, &meta, data.len());
-            let result = file.write(&mut writer, |writer| data.write(writer));
-            result
-                .and_then(|()| writer.flush())
-                .map_err(|error| Error::Write(error.to_string()))?;
-            bug!(BackupReportsNextIndex => return Ok((meta.last.index.next(), writer)));
-            Ok((meta.last.index, writer))
-        };
-        run_blocking(write).await
+        self.handle.backup_to(options, writer).await
     }
 }
 
@@ -117,6 +97,35 @@ impl Handle {
             Ok(Backup::encode(cluster, machine, backups.member, meta, &data.into_bytes()))
         });
         encoded.await.map_err(|_| panic_error())?
+    }
+
+    /// Implements [`Node::backup_to`].
+    pub(crate) async fn backup_to<W: Write + Send + 'static>(
+        &self,
+        options: ReadOptions,
+        mut writer: W,
+    ) -> Result<(Index, W), Error> {
+        let (StateCopy { meta, encode }, reservation) = self.copy_state(options).await?;
+        let cancel_on_drop = CancelOnDrop::default();
+        let control = cancel_on_drop.0.clone();
+
+        let backups = Arc::clone(&self.backups);
+        let machine = self.machine_in_backups();
+        let write = move || {
+            let _reservation = reservation;
+            let data =
+                encode(BUFFERED_BYTES_MAX, &control).map_err(|error| encode_error(&error))?;
+
+            let BackupState { cluster, member, .. } = &*backups;
+            let file = BackupWriter::new(cluster, machine.as_ref(), *member, &meta, data.len());
+            let result = file.write(&mut writer, |writer| data.write(writer));
+            result
+                .and_then(|()| writer.flush())
+                .map_err(|error| Error::Write(error.to_string()))?;
+            bug!(BackupReportsNextIndex => return Ok((meta.last.index.next(), writer)));
+            Ok((meta.last.index, writer))
+        };
+        run_blocking(write).await
     }
 
     /// Like [`backup`](Node::backup), but encodes the file while it is read. `format_max` is the

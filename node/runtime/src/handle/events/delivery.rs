@@ -1,11 +1,12 @@
 //! [`Node::deliver`], the loop in which the leader passes an outbox's events to a handler.
 
-use super::Selector;
 use super::progress::Progress;
+use super::{Selector, outbox_selector};
 use crate::cluster::error::Error;
 use crate::config::stop::Stop;
 use crate::driver::requests::memory_budget::MemoryBudget;
-use crate::handle::{Leadership, Node};
+use crate::handle::read::Watch;
+use crate::handle::{Handle, Leadership, Node};
 use holm_raft_core::bug;
 use holm_raft_core::limit::Limit;
 use holm_state::outbox::read::{BATCH_EVENTS_MAX, Batch, Gap, acknowledged, next_batch};
@@ -45,28 +46,20 @@ impl<S: StateMachine> Node<S> {
         &self,
         select: impl Fn(&S) -> &Outbox<E> + Send + Sync + 'static,
         acknowledge: impl Fn(u64) -> S::Command + Send + 'static,
-        mut handler: impl FnMut(Batch<E>) -> F + Send + 'static,
+        handler: impl FnMut(Batch<E>) -> F + Send + 'static,
     ) -> Pin<Box<dyn Future<Output = Stop> + Send>>
     where
         E: Clone + Send + Sync + 'static,
         F: Future<Output = StateResult<()>> + Send + 'static,
     {
-        let delivery: Delivery<S, E> = Delivery {
-            node: self.clone(),
-            watch_budget: MemoryBudget::new(Limit::Watches, 1),
-            select: self.outbox_selector(select),
-            acknowledgement: Box::new(acknowledge),
-            handler: Box::new(move |batch| -> HandlerFuture { Box::pin(handler(batch)) }),
-            last_gap: None,
-            has_reported_ignored_command: false,
-        };
-        Box::pin(delivery.run())
+        Box::pin(Delivery::new(&self.handle, select, acknowledge, handler).run())
     }
 }
 
 type HandlerFuture = Pin<Box<dyn Future<Output = StateResult<()>> + Send>>;
 
-struct Delivery<S: StateMachine, E> {
+/// The state of one call of [`Node::deliver`].
+pub(crate) struct Delivery<S: StateMachine, E> {
     node: Node<S>,
     /// With a budget of its own, delivery can't be starved of watches by subscribers.
     watch_budget: Arc<MemoryBudget>,
@@ -79,7 +72,25 @@ struct Delivery<S: StateMachine, E> {
 }
 
 impl<S: StateMachine, E: Clone + Send + Sync + 'static> Delivery<S, E> {
-    async fn run(mut self) -> Stop {
+    pub(crate) fn new<F: Future<Output = StateResult<()>> + Send + 'static>(
+        node: &Handle,
+        select: impl Fn(&S) -> &Outbox<E> + Send + Sync + 'static,
+        acknowledge: impl Fn(u64) -> S::Command + Send + 'static,
+        mut handler: impl FnMut(Batch<E>) -> F + Send + 'static,
+    ) -> Self {
+        Self {
+            node: node.clone().into_node(),
+            watch_budget: MemoryBudget::new(Limit::Watches, 1),
+            select: outbox_selector(node, select),
+            acknowledgement: Box::new(acknowledge),
+            handler: Box::new(move |batch| -> HandlerFuture { Box::pin(handler(batch)) }),
+            last_gap: None,
+            has_reported_ignored_command: false,
+        }
+    }
+
+    /// Delivers events whenever the member leads, until it has stopped.
+    pub(crate) async fn run(mut self) -> Stop {
         // Only a witness and a stopped member can never lead.
         while let Ok(leadership) = self.node.lead().await {
             let progress = Progress::register(&self.node.handle.report, type_name::<E>());
@@ -102,7 +113,8 @@ impl<S: StateMachine, E: Clone + Send + Sync + 'static> Delivery<S, E> {
     ) -> impl Future<Output = ()> + use<'a, S, E> {
         let select = Arc::clone(&self.select);
         let mut previous = None;
-        let watch = self.node.watch_within(&MemoryBudget::new(Limit::Watches, 1), move |state| {
+        let budget = MemoryBudget::new(Limit::Watches, 1);
+        let watch = Watch::new(&self.node.handle, &budget, move |state: &S| {
             let outbox = select(state);
             let backlog = (acknowledged(&outbox), outbox.pending());
             (previous.replace(backlog) != Some(backlog)).then_some(backlog)
@@ -156,7 +168,7 @@ impl<S: StateMachine, E: Clone + Send + Sync + 'static> Delivery<S, E> {
     /// Waits for up to `count` unacknowledged events after the position `delivered`.
     async fn wait_for_batch(&mut self, delivered: u64, count: usize) -> Option<Batch<E>> {
         let select = Arc::clone(&self.select);
-        let watch = self.node.watch_within(&self.watch_budget, move |state| {
+        let watch = Watch::new(&self.node.handle, &self.watch_budget, move |state: &S| {
             let outbox = select(state);
             (outbox.pending() > 0).then_some(outbox)
         });

@@ -1,9 +1,9 @@
 //! [`Subscription`], the ordered stream of an outbox's events on any member.
 
-use super::Selector;
+use super::{Selector, outbox_selector};
 use crate::cluster::error::Error;
-use crate::handle::{Node, RETRY_PAUSE, WeakHandle};
-use crate::{StateMachine, Watch};
+use crate::handle::{Handle, Node, RETRY_PAUSE, WeakHandle};
+use crate::{ReadOptions, StateMachine, Watch};
 use holm_raft_core::bug;
 use holm_state::Outbox;
 use holm_state::outbox::read::{Event, Gap, GapCause, highest_position, next_after};
@@ -54,22 +54,31 @@ impl<S: StateMachine> Node<S> {
         select: impl Fn(&S) -> &Outbox<E> + Send + Sync + 'static,
         after: u64,
     ) -> Result<Subscription<S, E>, Error> {
-        let select = self.outbox_selector(select);
+        Subscription::new(&self.handle, select, after)
+    }
+}
+
+impl<S: StateMachine, E: Clone + Send + Sync + 'static> Subscription<S, E> {
+    /// Implements [`Node::subscribe`].
+    pub(crate) fn new(
+        node: &Handle,
+        select: impl Fn(&S) -> &Outbox<E> + Send + Sync + 'static,
+        after: u64,
+    ) -> Result<Self, Error> {
+        let select = outbox_selector(node, select);
 
         let watched = Arc::clone(&select);
         let mut seen = None;
-        let watch = self.watch(move |state| {
+        let watch = Watch::new(node, &node.watch_budget, move |state: &S| {
             let outbox = watched(state);
             let highest = highest_position(&outbox);
             (seen.replace(highest) != Some(highest)).then_some(outbox)
         })?;
 
-        let node = WeakHandle::downgrade(&self.handle);
-        Ok(Subscription { node, select, watch, position: after, phase: Phase::Watching })
+        let node = WeakHandle::downgrade(node);
+        Ok(Self { node, select, watch, position: after, phase: Phase::Watching })
     }
-}
 
-impl<S: StateMachine, E: Clone + Send + Sync + 'static> Subscription<S, E> {
     /// Waits for the next event. Returns `None` once the member has stopped. This method is cancel
     /// safe: dropping the future loses no event.
     ///
@@ -156,9 +165,10 @@ async fn read_outbox<S: StateMachine, E: Send + Sync + 'static>(
 ) -> Option<Outbox<E>> {
     loop {
         let select = Arc::clone(&select);
-        let result = node.upgrade()?.into_node().read(move |state| select(state)).await;
+        let read = move |state: &S| select(state);
+        let result = node.upgrade()?.read_with(ReadOptions::default(), read).await;
         match result {
-            Ok(outbox) => return Some(outbox),
+            Ok(outbox) => return Some(outbox.value),
             Err(Error::Stopped { .. }) => return None,
             Err(_) => tokio::time::sleep(RETRY_PAUSE).await,
         }

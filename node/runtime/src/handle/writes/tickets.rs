@@ -108,14 +108,14 @@ impl<S: StateMachine> Node<S> {
     /// only for the purpose that it was issued for.
     #[must_use]
     pub fn tickets(&self, purpose: &str) -> Tickets<S> {
-        Tickets { node: self.clone(), purpose: purpose.as_bytes().to_vec() }
+        Tickets::new(&self.handle, purpose)
     }
 }
 
 impl Handle {
     /// Like [`Node::tickets`].
     pub(crate) fn tickets(&self, purpose: &str) -> Tickets<Untyped> {
-        self.clone().into_node().tickets(purpose)
+        Tickets::new(self, purpose)
     }
 }
 
@@ -126,6 +126,10 @@ impl<S: StateMachine> Tickets<S> {
     pub const PAYLOAD_BYTES_MAX: usize = 1024;
     /// The maximum length of a consumer id, in bytes.
     pub const CONSUMER_BYTES_MAX: usize = 64;
+
+    pub(crate) fn new(node: &Handle, purpose: &str) -> Self {
+        Self { node: node.clone().into_node(), purpose: purpose.as_bytes().to_vec() }
+    }
 
     /// Issues a one-time ticket that can be consumed within `ttl` (1 s to 400 days). The TTL
     /// includes outages of the cluster, which each member measures with its own clocks. The
