@@ -22,7 +22,8 @@ pub mod units;
 
 use crate::cluster::topology::{Island, Member, Topology};
 use crate::config::security::Security;
-use holm_transport::{KeyRing, Limits, Listener};
+use holm_raft_core::Raft;
+use holm_transport::{KeyRing, Limits, Listener, Proxy};
 use std::fmt::Display;
 use std::io;
 use std::net::SocketAddr;
@@ -40,8 +41,7 @@ const HEADER_BYTES_MAX: u16 = 4096;
 /// There are three ways to obtain a configuration:
 ///
 /// - [`Config::from_dir`] reads a member directory that [`Config::init`] or `holm init` has
-///   written, with encrypted links and a log on disk. A deployment usually calls
-///   [`NodeBuilder::from_dir`](crate::NodeBuilder::from_dir), which accepts all settings.
+///   written, with encrypted links and a log on disk.
 /// - [`Config::new`] starts from the defaults, with the log in memory.
 /// - [`Config::local_cluster`] returns the configurations of a whole in-memory cluster on the
 ///   loopback interface, for tests.
@@ -49,8 +49,9 @@ const HEADER_BYTES_MAX: u16 = 4096;
 /// All fields are public, and can be changed before the node is opened. [`Config::check`]
 /// validates them.
 ///
-/// Further options, which are not fields of this struct, are set on the
-/// [`NodeBuilder`](crate::NodeBuilder).
+/// Releases add fields, so end a struct literal with `..config`. The
+/// [`NodeBuilder`](crate::NodeBuilder) chooses how the member starts, and can replace its disk and
+/// its network.
 ///
 /// # Example
 ///
@@ -103,6 +104,10 @@ pub struct Config {
     /// The address or listener on which this member accepts connections from peers. `None` means
     /// that the member only dials.
     pub listen: Option<Listen>,
+    /// The HTTP CONNECT or SOCKS5 proxy through which the members on other islands are dialed, also
+    /// during a join or a [`Recovery`](crate::Recovery). Members on this member's island are always
+    /// dialed directly. Default: `None`, whatever variables such as `HTTPS_PROXY` say.
+    pub proxy: Option<Proxy>,
     /// The location of the log and the snapshots.
     pub storage: Storage,
     /// Whether a cluster may be formed with a majority of voters that store their log only in
@@ -118,14 +123,28 @@ pub struct Config {
     pub tick: Duration,
     /// The minimum election timeout, in ticks. Each timeout is randomized between this value and
     /// twice this value. Members may use different values, and
-    /// [lengthen](crate::NodeBuilder::adaptive_timeouts) the timeout on long links. Default: 15.
+    /// [lengthen](Self::adaptive_timeouts) the timeout on long links. Default: 15.
     pub election_ticks: u32,
     /// The heartbeat interval, in ticks. Above 100 ms, it also makes pings rarer. Default: 3.
     ///
     /// It must be less than `election_ticks`.
     pub heartbeat_ticks: u32,
+    /// Whether the member adapts its timeouts and its in-flight windows to the measured round trips
+    /// and rates. The election timeout in effect is then four times the round-trip time to a
+    /// quorum, at least [`election_ticks`](Self::election_ticks), and otherwise at most 10 s.
+    /// Leases depend only on the configured value. [`Node::report`](crate::Node::report) has the
+    /// values in effect. Default: `true`.
+    pub adaptive_timeouts: bool,
+    /// This member's priority as leader, from 0 to 100. Default: 50.
+    ///
+    /// A leader transfers leadership to the voter with the highest priority above its own, once
+    /// that voter has been connected, caught up and healthy for 10 s. That time doubles, up to ten
+    /// minutes, whenever a transfer fails or the preferred member loses leadership. A manual
+    /// [`transfer`](crate::Node::transfer) overrides priorities for ten minutes. Votes never depend
+    /// on priorities, so any voter can be elected.
+    pub priority: u8,
     /// The timeout of proposals and reads that do not specify their own. Default: 5 s, which
-    /// [grows](crate::NodeBuilder::adaptive_timeouts) to twelve round trips on long links, and
+    /// [grows](Self::adaptive_timeouts) to twelve round trips on long links, and
     /// while a large command crosses a thin link.
     pub request_timeout: Duration,
     /// The time for which the reply to a command with an idempotency key is retained. Only time
@@ -168,6 +187,10 @@ pub struct Config {
     /// The maximum number of requests that wait for the driver task to receive them. Proposals and
     /// each kind of read are counted separately. Default: 4,096.
     pub inbox_requests_max: usize,
+    /// The maximum number of concurrent streams from [`Node::watch`](crate::Node::watch). The
+    /// closure of each waiting stream runs after every batch of commands, so many streams slow down
+    /// writes. Default: 256.
+    pub watches_max: usize,
 }
 
 /// The address or listener on which a member accepts connections from peers.
@@ -238,7 +261,11 @@ impl Config {
     /// The bounds of [`relay_queue_bytes_max`](Self::relay_queue_bytes_max), in bytes (64 KiB to
     /// 1 GiB).
     pub const RELAY_QUEUE_BYTES: RangeInclusive<usize> = 64 << 10..=1 << 30;
+    pub(crate) const PRIORITY_MAX: u8 = 100;
+
+    pub(crate) const DEFAULT_TICK: Duration = Duration::from_millis(10);
     pub(crate) const DEFAULT_REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
+    pub(crate) const DEFAULT_WATCHES_MAX: usize = 256;
 
     /// Creates the configuration of member `node` with the default settings and its log in memory.
     #[must_use]
@@ -255,13 +282,16 @@ impl Config {
             security,
             session_secrets: None,
             listen: None,
+            proxy: None,
             storage: Storage::Memory,
             allow_memory_majority: false,
             start: Start::Join,
             directory: None,
-            tick: Duration::from_millis(10),
+            tick: Self::DEFAULT_TICK,
             election_ticks: 15,
             heartbeat_ticks: 3,
+            adaptive_timeouts: true,
+            priority: Raft::DEFAULT_PRIORITY,
             request_timeout: Self::DEFAULT_REQUEST_TIMEOUT,
             idempotency_retention: Duration::from_secs(600),
             snapshot_entries: 50_000,
@@ -277,6 +307,7 @@ impl Config {
             waiting_requests_max: 16_384,
             waiting_bytes_max: 64 << 20,
             inbox_requests_max: 4_096,
+            watches_max: Self::DEFAULT_WATCHES_MAX,
         }
     }
 
@@ -383,6 +414,9 @@ impl Config {
 
         if self.tick < Duration::from_millis(1) {
             return Err("tick must be at least 1 ms".into());
+        }
+        if self.priority > Self::PRIORITY_MAX {
+            return Err(format!("priority is {}; use 0 to {}", self.priority, Self::PRIORITY_MAX));
         }
         for (name, is_zero) in [
             ("snapshot_entries", self.snapshot_entries == 0),

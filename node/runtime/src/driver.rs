@@ -34,7 +34,7 @@ pub(crate) mod requests;
 mod tick_timer;
 
 pub use crate::messages::control::CallError;
-pub(crate) use context::options::{DriverOptions, StartMode, UnknownDatabase};
+pub(crate) use context::start_policy::{StartMode, StartPolicy, UnknownDatabase};
 pub(crate) use housekeeping::interval_factor;
 pub(crate) use requests::proposals::Proposal;
 pub(crate) use requests::reads::ReadMode;

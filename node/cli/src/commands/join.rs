@@ -138,11 +138,8 @@ pub(super) async fn run(args: &JoinArgs) -> Result<(), Failure> {
     let node = args.ticket.node;
     let mut config = Config::new(args.ticket.cluster.clone(), node, topology, security);
     config.storage = storage;
-
-    let mut env = system_environment(&config.storage)?;
-    if let Some(proxy) = proxy {
-        env = env.with_proxy(proxy);
-    }
+    config.proxy = proxy;
+    let env = system_environment(&config.storage)?;
 
     // On success, `join` replaces `config.topology` with the topology of the whole cluster.
     let started = Instant::now();

@@ -56,13 +56,10 @@ pub(super) async fn run(args: &RecoverArgs) -> Result<(), Failure> {
     overrides.http.outbound = args.outbound.clone();
     let (config, options) = overrides.load(&args.config)?;
     // `Start::Join` is the start mode that does not bootstrap a cluster.
-    let config = config.into_config(Start::Join);
+    let config = holm_runtime::Config { proxy: options.proxy, ..config.into_config(Start::Join) };
     print(describe_data_dir(&config).as_bytes())?;
 
-    let mut env = system_environment(&config.storage)?;
-    if let Some(proxy) = options.proxy {
-        env = env.with_proxy(proxy);
-    }
+    let env = system_environment(&config.storage)?;
 
     // Planning spends up to `--wait` checking that no quorum is reachable.
     let plan = Recovery::plan(config, env.clone(), &args.members, args.wait).await?;

@@ -2,8 +2,9 @@
 //! deterministic, so a simulator that supplies its own `Environment` can replay a run from one
 //! seed.
 
+use crate::config::Config;
 use crate::config::activity::Activity;
-use holm_transport::{Network, Proxy, Tcp};
+use holm_transport::{Network, Tcp};
 use holm_wal::{Disk, MemoryDisk, RealDisk};
 use std::fmt;
 use std::path::Path;
@@ -80,12 +81,13 @@ impl Environment {
         Self::with_disk(Arc::new(MemoryDisk::new()))
     }
 
-    /// Makes the network dial other islands through `proxy`. Use this method for
-    /// [`join`](crate::join::join) and [`Recovery`](crate::Recovery), and
-    /// [`NodeBuilder::proxy`](crate::NodeBuilder::proxy) for a member with the default environment.
-    #[must_use]
-    pub fn with_proxy(self, proxy: Proxy) -> Self {
-        Self { network: proxy.wrap(self.network), ..self }
+    /// Makes the network dial other islands through the proxy of `config`, if that has one.
+    pub(crate) fn with_proxy_of(&self, config: &Config) -> Self {
+        let mut env = self.clone();
+        if let Some(proxy) = &config.proxy {
+            env.network = proxy.clone().wrap(env.network);
+        }
+        env
     }
 
     fn with_disk(disk: Arc<dyn Disk>) -> Self {

@@ -3,8 +3,8 @@
 
 pub(crate) mod capability_table;
 pub(crate) mod file_queue;
-pub(crate) mod options;
 pub(crate) mod schedule;
+pub(crate) mod start_policy;
 pub(crate) mod trace;
 pub(crate) mod voter_health;
 

@@ -12,6 +12,7 @@ use super::context::schedule::RateLimit;
 use super::idle_ticks::IdleTicks;
 use super::lifecycle::phases::InputKind;
 use super::open;
+use super::peers::link_monitor::LinkMonitor;
 use super::requests::membership::{postpone_diskless_promotions, readmit_restarted_members};
 use crate::config::stop::Stop;
 use crate::config::time::millis;
@@ -255,7 +256,7 @@ impl Driver {
 
         // A tick is the first input of its iteration, so the old core has no output left.
         open::restart_core(&mut self.cx, self.log.writer.promise(), snapshot.meta.clone());
-        self.peers.links.apply_options(&mut self.cx);
+        LinkMonitor::apply_config(&mut self.cx);
         self.startup.observe_core(&self.cx);
 
         self.cx.publish_first_epoch();

@@ -139,7 +139,7 @@ impl Driver {
 
     /// Returns the time for which the cluster stays active after a fault or a change of leader.
     fn recovery_time(&self) -> Duration {
-        let has_priority = self.peers.links.priority() != Raft::DEFAULT_PRIORITY;
+        let has_priority = self.cx.config.priority != Raft::DEFAULT_PRIORITY;
         let minimum = if has_priority { PRIORITY_RECOVERY_TIME_MIN } else { RECOVERY_TIME_MIN };
         Duration::from_millis(RECOVERY_TIMEOUTS * self.cx.election_timeout_ms()).max(minimum)
     }

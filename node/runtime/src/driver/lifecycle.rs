@@ -13,7 +13,7 @@ pub(crate) mod restoration;
 use crate::cluster::members::{IncarnationNumber, StorageKind};
 use crate::config::stop::Stop;
 use crate::driver::context::Context;
-use crate::driver::context::options::{DriverOptions, StartMode};
+use crate::driver::context::start_policy::{StartMode, StartPolicy};
 use crate::driver::machine::Machine;
 use crate::driver::peers::negotiation;
 use crate::health::description::ClusterDescription;
@@ -83,7 +83,7 @@ pub(crate) struct Startup {
 }
 
 impl Startup {
-    pub(crate) fn new(cx: &Context, options: DriverOptions, stored: StoredProgress) -> Self {
+    pub(crate) fn new(cx: &Context, policy: StartPolicy, stored: StoredProgress) -> Self {
         let StoredProgress {
             is_formed,
             has_joined,
@@ -94,14 +94,14 @@ impl Startup {
             initial_version,
         } = stored;
 
-        let mode = match options.start_mode(cx.config.start) {
+        let mode = match policy.start_mode(cx.config.start) {
             StartMode::IfNew if needs_mark(cx) && !is_marked => StartMode::OnceMarked,
             mode => mode,
         };
         let instructions = Instructions {
             mode,
             // The cluster that has admitted this storage is no reason to stop.
-            join_if_formed: options.join_if_formed || has_joined,
+            join_if_formed: policy.join_if_formed || has_joined,
             backup: restoration.backup(),
         };
 

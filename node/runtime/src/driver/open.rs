@@ -4,7 +4,7 @@
 
 use super::Driver;
 use super::context::capability_table::CapabilityTable;
-use super::context::options::{DriverOptions, StartMode, UnknownDatabase};
+use super::context::start_policy::{StartMode, StartPolicy, UnknownDatabase};
 use super::context::{Context, ContextParts};
 use super::housekeeping::Housekeeping;
 use super::inbox::{ExternalChannels, Inbox};
@@ -25,6 +25,7 @@ use super::peers::fetch::Fetcher;
 use super::report::status::Reporter;
 use super::requests::Requests;
 use super::requests::request::DriverRequest;
+use crate::cluster::capabilities::Capabilities;
 use crate::cluster::member_info::epoch_of;
 use crate::cluster::topology::Member;
 use crate::config::Config;
@@ -108,12 +109,14 @@ impl DriverHandle {
 pub(crate) type ReplicaFactory =
     Box<dyn FnOnce(Arc<system::SharedState>) -> Box<dyn AnyReplica> + Send>;
 
-/// Opens the storage, starts the transport, and spawns the driver.
+/// Opens the storage, starts the transport, and spawns the driver. `own` is what the member
+/// declares to its peers.
 pub(crate) async fn start(
     config: Config,
     env: Environment,
     progress: watch::Sender<Status>,
-    options: DriverOptions,
+    policy: StartPolicy,
+    own: Capabilities,
     make_replica: ReplicaFactory,
 ) -> Result<DriverHandle, OpenError> {
     // Count the disk's background jobs, so that a stop or a failed start can wait for them.
@@ -121,7 +124,7 @@ pub(crate) async fn start(
     let (stop_sender, stopped) = watch::channel(None);
     let env = Environment { disk: Arc::clone(&disk.disk), ..env };
 
-    match open(config, env, progress, options, make_replica, stopped).await {
+    match open(config, env, progress, policy, own, make_replica, stopped).await {
         Ok((driver, handle)) => {
             spawn(driver, disk, stop_sender);
             Ok(handle)
@@ -140,14 +143,15 @@ pub(super) async fn open(
     mut config: Config,
     env: Environment,
     progress: watch::Sender<Status>,
-    options: DriverOptions,
+    policy: StartPolicy,
+    own: Capabilities,
     make_replica: ReplicaFactory,
     stopped: watch::Receiver<Option<Stop>>,
 ) -> Result<(Driver, DriverHandle), OpenError> {
     config.check().map_err(OpenError::Config)?;
     let metrics = Arc::<MetricsRecorder>::default();
     let (storage, repair_links) = open_or_repair(&mut config, &env, &metrics, &progress).await?;
-    if options.start_mode(config.start) == StartMode::Bootstrap {
+    if policy.start_mode(config.start) == StartMode::Bootstrap {
         check_unformed(&config, &storage)?;
     }
 
@@ -157,14 +161,13 @@ pub(super) async fn open(
     let (boot_id, mut raft) = restore_core(&config, &env, &storage, &mut files)?;
 
     let system = initial_system_state(&config, &env, raft.configuration());
-    let own = options.capabilities;
     let initial_version =
         InitialVersion::open(&config, &*env.disk, &storage, &files, &system, own)?;
 
     let replica =
         if config.is_witness() { Box::new(Stateless) } else { make_replica(Arc::clone(&system)) };
-    let policy = options.unknown_database;
-    let replica = open_replica(replica, policy, &system, &env, &storage, &files, &raft).await?;
+    let unknown = policy.unknown_database;
+    let replica = open_replica(replica, unknown, &system, &env, &storage, &files, &raft).await?;
     let (applier, reports, identity) = start_applier(replica, &env, &storage, &mut raft, &metrics)?;
     restoration.check_machine(&identity.own.machine)?;
     identity.claim_storage(&config, &*env.disk, me)?;
@@ -196,8 +199,8 @@ pub(super) async fn open(
         log: Log { writer, rollbacks },
         machine: Machine::new(&mut cx, applier, snapshots, identity),
         requests: Requests::default(),
-        peers: Peers::start(&mut cx, options, access, fetcher, files.capabilities),
-        startup: Startup::new(&cx, options, stored),
+        peers: Peers::start(&mut cx, access, fetcher, files.capabilities),
+        startup: Startup::new(&cx, policy, stored),
         reporter: Reporter::default(),
         cx,
     };

@@ -14,7 +14,6 @@ pub(crate) mod witness;
 use crate::cluster::capabilities::AgedConfirmation;
 use crate::config::stop::Stop;
 use crate::driver::context::Context;
-use crate::driver::context::options::DriverOptions;
 use crate::messages::control::ControlMessage;
 use access::PeerAccess;
 use bytes::Bytes;
@@ -44,14 +43,13 @@ impl Peers {
     /// Begins with the voters' capabilities that are `saved` on disk.
     pub(crate) fn start(
         cx: &mut Context,
-        options: DriverOptions,
         access: PeerAccess,
         fetcher: Fetcher,
         saved: Vec<AgedConfirmation>,
     ) -> Self {
         Self {
             access,
-            links: LinkMonitor::start(cx, options),
+            links: LinkMonitor::start(cx),
             negotiation: Negotiation::start(cx, saved),
             overviews: Overviews::default(),
             split: SplitDetector::default(),

@@ -1,14 +1,14 @@
 //! [`NodeBuilder`], which starts a member, and the constructors of [`Node`].
 
-pub(crate) mod settings;
-
 use crate::StateMachine;
+use crate::cluster::capabilities::Capabilities;
+use crate::cluster::topology::FileError;
 use crate::config::Config;
 use crate::config::custom_resources::CustomResources;
 use crate::config::environment::Environment;
 use crate::driver::open::{DriverHandle, ReplicaFactory, start};
 use crate::driver::requests::memory_budget::MemoryBudget;
-use crate::driver::{DriverOptions, StartMode, UnknownDatabase};
+use crate::driver::{StartMode, StartPolicy, UnknownDatabase};
 use crate::handle::admin::maintenance::spawn_maintenance;
 use crate::handle::admin::requirements::upgrade_in_background;
 use crate::handle::join::server::JoinServer;
@@ -28,15 +28,17 @@ use holm_transport::{Network, Proxy};
 use holm_wal::Disk;
 use std::fmt;
 use std::marker::PhantomData;
+use std::path::Path;
 use std::pin::Pin;
 use std::sync::Arc;
 use tokio::sync::{Semaphore, watch};
 use tokio::time::Instant;
 
-/// The default of [`NodeBuilder::watches_max`].
-const DEFAULT_WATCHES_MAX: usize = 256;
-
-/// Starts a member with options beyond its [`Config`]. Created by [`Node::builder`].
+/// Starts a member. Created by [`Node::builder`], [`from_dir`](Self::from_dir) or
+/// [`join`](Self::join).
+///
+/// The builder has the member's [`Config`], and chooses how the member starts and which disk and
+/// network it uses. If several calls set the same field of the `Config`, the last one counts.
 ///
 /// ```
 /// # extern crate holm_runtime as holm;
@@ -60,13 +62,12 @@ pub struct NodeBuilder<S: StateMachine> {
 pub(crate) struct StartOptions {
     machine: MachineType,
     pub(super) config: Config,
-    pub(super) driver_options: DriverOptions,
+    policy: StartPolicy,
+    pub(super) capabilities: Capabilities,
     upgrades_automatically: bool,
     state_version: u32,
-    watches_max: usize,
     env: Option<Environment>,
     pub(super) custom: CustomResources,
-    proxy: Option<Proxy>,
     build_name: Option<String>,
     startup_status: watch::Sender<Status>,
     pub(crate) store_bytes_max: Option<u64>,
@@ -81,21 +82,7 @@ impl<S: StateMachine> fmt::Debug for NodeBuilder<S> {
 impl<S: StateMachine> Node<S> {
     /// Returns a builder that starts a member with `config` and further options.
     pub fn builder(config: Config) -> NodeBuilder<S> {
-        let options = StartOptions {
-            machine: MachineType::of::<S>(),
-            config,
-            driver_options: DriverOptions::default(),
-            upgrades_automatically: true,
-            state_version: S::STATE_VERSION,
-            watches_max: DEFAULT_WATCHES_MAX,
-            env: None,
-            custom: CustomResources::default(),
-            proxy: None,
-            build_name: None,
-            startup_status: watch::Sender::default(),
-            store_bytes_max: None,
-        };
-        NodeBuilder { options, state_machine: PhantomData }
+        NodeBuilder::new(config)
     }
 
     /// Starts a member with the initial state `state`. Shorthand for [`builder`](Self::builder)
@@ -118,11 +105,36 @@ impl<S: StateMachine> Node<S> {
 }
 
 impl<S: StateMachine> NodeBuilder<S> {
+    pub(crate) fn new(config: Config) -> Self {
+        let options = StartOptions {
+            machine: MachineType::of::<S>(),
+            config,
+            policy: StartPolicy::default(),
+            capabilities: Capabilities::CURRENT,
+            upgrades_automatically: true,
+            state_version: S::STATE_VERSION,
+            env: None,
+            custom: CustomResources::default(),
+            build_name: None,
+            startup_status: watch::Sender::default(),
+            store_bytes_max: None,
+        };
+        Self { options, state_machine: PhantomData }
+    }
+
+    /// Returns a builder with the configuration that [`Config::from_dir`] reads.
+    ///
+    /// # Errors
+    /// Returns an error that names the first invalid file and the offending key.
+    pub fn from_dir(directory: impl AsRef<Path>) -> Result<Self, FileError> {
+        Config::from_dir(directory).map(Self::new)
+    }
+
     /// Makes a simulated member declare a lower protocol level.
     #[cfg(madsim)]
     #[doc(hidden)]
     pub const fn declare_protocol(mut self, protocol: u8) -> Self {
-        self.options.driver_options.capabilities.protocol = protocol;
+        self.options.capabilities.protocol = protocol;
         self
     }
 
@@ -162,7 +174,7 @@ impl<S: StateMachine> NodeBuilder<S> {
     /// forms a cluster, so that it learns of members that were added before it lost its disk. That
     /// time does not count against the timeout of a request.
     pub fn form_if_new(mut self, form_if_new: bool) -> Self {
-        self.options.driver_options.start_mode = form_if_new.then_some(StartMode::IfNew);
+        self.options.policy.mode = form_if_new.then_some(StartMode::IfNew);
         self
     }
 
@@ -170,7 +182,7 @@ impl<S: StateMachine> NodeBuilder<S> {
     /// `--dev` and tests.
     #[doc(hidden)]
     pub fn form_at_once_if_new(mut self) -> Self {
-        self.options.driver_options.start_mode = Some(StartMode::IfNewAtOnce);
+        self.options.policy.mode = Some(StartMode::IfNewAtOnce);
         self
     }
 
@@ -182,7 +194,7 @@ impl<S: StateMachine> NodeBuilder<S> {
     /// Such a member listens for 2.5 s before it forms a cluster, so that it also learns of one
     /// whose remaining members are missing from its topology.
     pub fn join_if_formed(mut self, join_if_formed: bool) -> Self {
-        self.options.driver_options.join_if_formed = join_if_formed;
+        self.options.policy.join_if_formed = join_if_formed;
         self
     }
 
@@ -208,38 +220,29 @@ impl<S: StateMachine> NodeBuilder<S> {
     /// being larger, or can't be compared, Holm logs a warning, saves it in the storage as
     /// `database-found-…`, and loads the cluster's data.
     pub fn replace_unknown_database(mut self, replace: bool) -> Self {
-        self.options.driver_options.unknown_database =
+        self.options.policy.unknown_database =
             if replace { UnknownDatabase::Replace } else { UnknownDatabase::Refuse };
         self
     }
 
-    /// If `true`, the member adapts its timeouts and its in-flight windows to the measured round
-    /// trips and rates. The election timeout in effect is then four times the round-trip time to a
-    /// quorum, at least [`Config::election_ticks`], and otherwise at most 10 s. Leases depend only
-    /// on the configured value. [`Node::report`] has the values in effect. Default: `true`.
-    pub fn adaptive_timeouts(mut self, adaptive_timeouts: bool) -> Self {
-        self.options.driver_options.adaptive_timeouts = adaptive_timeouts;
-        self
+    /// Sets [`Config::adaptive_timeouts`].
+    pub fn adaptive_timeouts(self, adaptive_timeouts: bool) -> Self {
+        self.configure(|config| config.adaptive_timeouts = adaptive_timeouts)
     }
 
-    /// Sets this member's priority as leader, from 0 to 100. Default: 50.
-    ///
-    /// A leader transfers leadership to the voter with the highest priority above its own, once
-    /// that voter has been connected, caught up and healthy for 10 s. That time doubles, up to ten
-    /// minutes, whenever a transfer fails or the preferred member loses leadership. A manual
-    /// [`transfer`](Node::transfer) overrides priorities for ten minutes. Votes never depend on
-    /// priorities, so any voter can be elected.
-    pub fn priority(mut self, priority: u8) -> Self {
-        self.options.driver_options.priority = priority;
-        self
+    /// Sets [`Config::priority`], this member's priority as leader, from 0 to 100.
+    pub fn priority(self, priority: u8) -> Self {
+        self.configure(|config| config.priority = priority)
     }
 
-    /// Sets the maximum number of concurrent streams from [`Node::watch`] on this member. The
-    /// closure of each waiting stream runs after every batch of commands, so many streams slow down
-    /// writes. Default: 256.
-    pub fn watches_max(mut self, watches_max: usize) -> Self {
-        self.options.watches_max = watches_max;
-        self
+    /// Sets [`Config::watches_max`].
+    pub fn watches_max(self, watches_max: usize) -> Self {
+        self.configure(|config| config.watches_max = watches_max)
+    }
+
+    /// Sets [`Config::proxy`], through which the members on other islands are dialed.
+    pub fn proxy(self, proxy: Proxy) -> Self {
+        self.configure(|config| config.proxy = Some(proxy))
     }
 
     /// Replaces the member's disk, clock, entropy source and network, for example in a simulation.
@@ -264,14 +267,6 @@ impl<S: StateMachine> NodeBuilder<S> {
     /// Commands such as `holm recover` can't read such a disk.
     pub fn disk(mut self, disk: Arc<dyn Disk>) -> Self {
         self.options.custom.disk = Some(disk);
-        self
-    }
-
-    /// Dials the members on other islands through an HTTP CONNECT or SOCKS5 proxy. Members on this
-    /// member's island are always dialed directly. Default: no proxy, whatever variables such as
-    /// `HTTPS_PROXY` say.
-    pub fn proxy(mut self, proxy: Proxy) -> Self {
-        self.options.proxy = Some(proxy);
         self
     }
 
@@ -346,27 +341,25 @@ impl StartOptions {
         Box::pin(self.open(make_replica))
     }
 
-    async fn open(mut self, make_replica: ReplicaFactory) -> Result<Handle, OpenError> {
-        let Self { mut config, env, startup_status, store_bytes_max, .. } = self;
+    async fn open(self, make_replica: ReplicaFactory) -> Result<Handle, OpenError> {
+        let Self { mut config, mut capabilities, env, startup_status, store_bytes_max, .. } = self;
 
         // Validate first, so that an invalid configuration creates no data directory.
-        config.check().and(self.driver_options.check()).map_err(OpenError::Config)?;
+        config.check().map_err(OpenError::Config)?;
 
-        let mut env = self.custom.complete(env, &config.storage)?;
-        if let Some(proxy) = self.proxy {
+        let env = self.custom.complete(env, &config.storage)?.with_proxy_of(&config);
+        if let Some(proxy) = &config.proxy {
             tracing::info!(node = config.node, "dialing other islands through the proxy {proxy}");
-            env = env.with_proxy(proxy);
         }
 
         // A witness runs no state machine, so no version excludes it.
-        let capabilities = &mut self.driver_options.capabilities;
         capabilities.version = if config.is_witness() { u32::MAX } else { self.state_version };
 
         // The cluster's version rises by itself only as far as every member's automatic version.
         let automatic_version = if self.upgrades_automatically { capabilities.version } else { 0 };
         capabilities.automatic_version = automatic_version;
 
-        make_room_for_watches(&mut config, self.watches_max);
+        make_room_for_watches(&mut config);
 
         // The driver takes `config` and `env`, so first copy what the handle needs.
         let settings = Settings { automatic_version, ..Settings::from_config(&config) };
@@ -374,6 +367,7 @@ impl StartOptions {
         let entropy = Arc::clone(&env.entropy);
         let command_budget = MemoryBudget::new(Limit::WaitingBytes, config.waiting_bytes_max);
         let groups = GroupQueues::new(config.inbox_requests_max);
+        let watches_max = limit::value(Limit::Watches, config.watches_max);
         let cluster = config.cluster.clone();
         let links = config.topology.links.clone();
         let join_server = JoinServer::new(&config);
@@ -389,12 +383,11 @@ impl StartOptions {
             unknown_peers: non_members,
             founder_delay,
             metrics,
-        } = start(config, env, startup_status, self.driver_options, make_replica).await?;
+        } = start(config, env, startup_status, self.policy, capabilities, make_replica).await?;
 
         // A budget of 1 allows one backup at a time.
         let budget = MemoryBudget::new(Limit::Backups, 1);
         let backups = Arc::new(BackupState { cluster, member: me, budget });
-        let watches_max = limit::value(Limit::Watches, self.watches_max);
         let shared = Shared {
             machine: self.machine,
             runtime: tokio::runtime::Handle::current(),
@@ -429,8 +422,8 @@ impl StartOptions {
 
 /// Enlarges the inbox for the streams beyond the default. All streams may resume at once, and must
 /// not crowd out proposals and reads.
-fn make_room_for_watches(config: &mut Config, watches_max: usize) {
-    let extra_watches = watches_max.saturating_sub(DEFAULT_WATCHES_MAX);
+fn make_room_for_watches(config: &mut Config) {
+    let extra_watches = config.watches_max.saturating_sub(Config::DEFAULT_WATCHES_MAX);
     let requests_max = config.inbox_requests_max.saturating_add(extra_watches);
 
     // A larger capacity would make tokio's channel panic.

@@ -292,7 +292,7 @@ impl TicketKind {
 /// witness it replaces, or [`Topology::WITNESS_ISLAND`]. If the new member's entry is
 /// [marked as a witness](Member::witness), a ticket for a data member is refused.
 ///
-/// Behind a [proxy](Environment::with_proxy), name an island other than that of the members at
+/// Behind a [proxy](Config::proxy), name an island other than that of the members at
 /// `addresses`, because members of one island dial each other directly.
 ///
 /// If the storage is empty, this function assigns it an incarnation, a number that distinguishes it
@@ -338,6 +338,8 @@ async fn request_admission(
     timeout: Duration,
     version: Option<u32>,
 ) -> Result<(), JoinError> {
+    let env = &env.with_proxy_of(config);
+
     // The ticket is bound to this node's identity and key, so that no other node can reuse it.
     let member_id = load_or_create_identity(config, env)?;
     let consumer = consumer_id(member_id, config.security.key_pair().map(KeyPair::public));

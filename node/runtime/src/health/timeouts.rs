@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Timeouts {
-    /// Whether the timeouts [follow the links](crate::NodeBuilder::adaptive_timeouts).
+    /// Whether the timeouts [follow the links](crate::Config::adaptive_timeouts).
     pub adaptive: bool,
     /// The round-trip time that determines the timeouts, in milliseconds: to the farthest voter
     /// that a quorum needs after any one voter fails, or to the leader if that is longer.
@@ -45,7 +45,7 @@ pub struct Timeouts {
     /// The default of 5 s grows to the time of three attempts, up to 30 s. While data is in transit
     /// to or from a peer, a write gets up to one more second for each 8 kB.
     pub request_timeout_ms: u64,
-    /// The member's [priority](crate::NodeBuilder::priority) as leader.
+    /// The member's [priority](crate::Config::priority) as leader.
     pub priority: u8,
     /// The connected peers, by ascending id.
     pub peers: Vec<PeerTimeouts>,

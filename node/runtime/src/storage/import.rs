@@ -8,7 +8,6 @@ use super::stage::{self, Staged};
 use crate::StateMachine;
 use crate::config::blocking::run_blocking;
 use crate::config::environment::Environment;
-use crate::config::settings::Settings;
 use crate::config::setup::CONFIG;
 use crate::config::{Config, Storage};
 use crate::state::replica::Replica;
@@ -193,8 +192,8 @@ async fn encode<S: StateMachine>(
 
 /// Opens the storage of the member whose configuration file is in `directory`.
 fn open_member(directory: &Path) -> Result<(Config, Environment), RestoreError> {
-    let config = Settings::load(directory, |settings| settings.to_config(directory))
-        .map_err(|error| RestoreError::Members(error.to_string()))?;
+    let config =
+        Config::from_dir(directory).map_err(|error| RestoreError::Members(error.to_string()))?;
     let env = system_environment(&config.storage)
         .map_err(|error| RestoreError::Members(format!("{}: {error}", directory.display())))?;
     Ok((config, env))

@@ -243,6 +243,9 @@ impl Recovery {
     ) -> Result<Self, RecoverError> {
         let node = config.node;
 
+        // Without the proxy, a quorum on other islands would seem lost.
+        let env = env.with_proxy_of(&config);
+
         // Verify the whole log, even if the configuration asks for less. The recovery reads every
         // entry anyway, and corruption must be found first so that the plan can account for it.
         config.verify_log = VerifyLog::All;

@@ -139,9 +139,6 @@ fn edited_directory_loads_or_reports_cause() {
     assert!(unknown.contains("holm.toml:"), "{unknown}");
     assert!(unknown.contains("unknown field"), "{unknown}");
     assert!(refused("snapshot_entries = 0").contains("out of bounds"));
-    for line in ["priority = 70", "adaptive_timeouts = false", "proxy = 'socks5://127.0.0.1'"] {
-        assert!(refused(line).contains("`NodeBuilder::from_dir`"), "{line}");
-    }
     assert!(refused("storage = \"memory\"").contains("data_dir: contradicts storage"));
     assert!(refused("insecure = true").contains("secrets: contradicts insecure"));
 
@@ -151,4 +148,29 @@ fn edited_directory_loads_or_reports_cause() {
 
     let none = Config::from_dir(Path::new("/nowhere")).unwrap_err().to_string();
     assert!(none.starts_with("/nowhere/holm.toml: cannot be read"), "{none}");
+}
+
+#[test]
+fn settings_of_the_file_yield_to_later_calls_and_hide_the_proxy_password() {
+    let parent = tempfile::tempdir().unwrap();
+    let directory = parent.path().join("cluster");
+    Config::init(&directory, "harbour", Topology::from_addresses(["127.0.0.1"])).unwrap();
+
+    let member = directory.join("node1");
+    let path = member.join("holm.toml");
+    let settings = "priority = 70\nadaptive_timeouts = false\nproxy = 'socks5://me:sesame@p:1'\n";
+    std::fs::write(&path, settings.to_owned() + &std::fs::read_to_string(&path).unwrap()).unwrap();
+
+    let config = Config::from_dir(&member).unwrap();
+    assert_eq!((config.priority, config.adaptive_timeouts), (70, false));
+    assert_eq!(config.proxy.as_ref().unwrap().to_string(), "socks5://p:1");
+
+    // A derived `Debug` would print the password as text, or as a list of bytes.
+    let debug = format!("{config:?}");
+    let bytes = format!("{:?}", b"sesame");
+    assert!(!debug.contains("sesame") && !debug.contains(&bytes), "{debug}");
+
+    let builder = crate::NodeBuilder::<Counter>::from_dir(&member).unwrap();
+    let builder = builder.priority(80).configure(|config| config.priority += 1);
+    let _ = builder.configure(|config| assert_eq!(config.priority, 81));
 }

@@ -7,7 +7,6 @@ use crate::config::security::Security;
 use crate::config::setup::CONFIG;
 use crate::config::text::read;
 use crate::config::{Config, Listen, Storage};
-use holm_raft_core::Raft;
 use std::path::Path;
 use std::time::Duration;
 
@@ -22,24 +21,10 @@ impl Config {
     /// HTTP API and `store_bytes_max` have no effect here, and no environment variable is read.
     ///
     /// # Errors
-    /// Returns an error that names the first invalid file and the offending key. A `Config` can't
-    /// hold `priority`, `adaptive_timeouts` or `proxy`: read a file that changes any of them with
-    /// [`NodeBuilder::from_dir`](crate::NodeBuilder::from_dir).
+    /// Returns an error that names the first invalid file and the offending key.
     pub fn from_dir(directory: impl AsRef<Path>) -> Result<Self, FileError> {
-        Settings::load(directory.as_ref(), |settings| {
-            let default_priority = u64::from(Raft::DEFAULT_PRIORITY);
-            let builder_keys = [
-                ("priority", settings.priority.is_some_and(|value| value != default_priority)),
-                ("adaptive_timeouts", settings.adaptive_timeouts == Some(false)),
-                ("proxy", settings.read_proxy()?.is_some()),
-            ];
-
-            let hint = "read the directory with `NodeBuilder::from_dir`";
-            match builder_keys.into_iter().find(|(_, is_set)| *is_set) {
-                Some((key, _)) => Err(FileError::new(key, "is not a field of `Config`", hint)),
-                None => settings.to_config(directory.as_ref()),
-            }
-        })
+        let directory = directory.as_ref();
+        Settings::load(directory, |settings| settings.to_config(directory))
     }
 }
 
@@ -93,6 +78,9 @@ impl Settings {
             storage: self.choose_storage()?,
             directory: Some(directory.into()),
             listen: listen.map(Listen::Address),
+            proxy: self.read_proxy()?,
+            adaptive_timeouts: self.adaptive_timeouts.unwrap_or(base.adaptive_timeouts),
+            priority: self.priority.and_then(|it| it.try_into().ok()).unwrap_or(base.priority),
             allow_memory_majority: self.allow_memory_majority,
             election_ticks: self.choose_election_timeout_ms().map_or(base.election_ticks, ticks),
             heartbeat_ticks: self.heartbeat_ms.map_or(base.heartbeat_ticks, ticks),

@@ -2,7 +2,7 @@
 
 use super::formation::Setup;
 use crate::cluster::members::StorageKind;
-use crate::driver::context::options::StartMode;
+use crate::driver::context::start_policy::StartMode;
 use crate::messages::origin::Fingerprint;
 use holm_raft_core::NodeId;
 

@@ -225,6 +225,7 @@ mod tests {
             env,
             <_>::default(),
             <_>::default(),
+            crate::cluster::capabilities::Capabilities::CURRENT,
             Box::new(make_replica),
             stopped,
         )

@@ -25,7 +25,7 @@ use super::initial_state::{StoredCopy, UncheckedState, log_difference, write_err
 use crate::config::Config;
 use crate::config::stop::Stop;
 use crate::driver::context::Context;
-use crate::driver::context::options::UnknownDatabase;
+use crate::driver::context::start_policy::UnknownDatabase;
 use crate::messages::identity::{Comparison, Contents, Identity};
 use crate::state::applier::AnyReplica;
 use crate::state::replica::ReplicaError;

@@ -5,7 +5,6 @@
 use crate::config::Config;
 use crate::config::time::millis;
 use crate::driver::context::Context;
-use crate::driver::context::options::DriverOptions;
 use crate::driver::context::schedule::RateLimit;
 use crate::driver::context::voter_health::learners_to_inform;
 use crate::driver::requests::commit_notifications::CallerMonitor;
@@ -36,7 +35,6 @@ const SYNC_UPDATES_PER_TIMEOUT: u64 = 2;
 /// The measurements of the connected peers, and the announcements that were sent to them.
 #[derive(Default)]
 pub(crate) struct LinkMonitor {
-    options: DriverOptions,
     links: BTreeMap<NodeId, PeerLink>,
     sent: BTreeMap<NodeId, SentAnnouncement>,
     /// The peers that this member has ever told of a problem, or as a voter of its slow disk.
@@ -75,26 +73,25 @@ impl SentAnnouncement {
 }
 
 impl LinkMonitor {
-    /// Applies `options` to the Raft core and the transport, and publishes the first timeouts.
-    pub(crate) fn start(cx: &mut Context, options: DriverOptions) -> Self {
-        let monitor = Self { options, ..Self::default() };
-        monitor.apply_options(cx);
+    /// Configures the Raft core and the transport, and publishes the first timeouts.
+    pub(crate) fn start(cx: &mut Context) -> Self {
+        Self::apply_config(cx);
+
+        let monitor = Self::default();
         monitor.publish(cx);
         monitor
     }
 
-    pub(crate) fn apply_options(&self, cx: &mut Context) {
-        cx.raft.step(Input::SetPriority(self.options.priority));
+    /// Passes the priority and the choice of adaptive timeouts to a new Raft core.
+    pub(crate) fn apply_config(cx: &mut Context) {
+        cx.raft.step(Input::SetPriority(cx.config.priority));
         bug!(PriorityNotApplied => cx.raft.step(Input::SetPriority(0)));
-        if self.options.adaptive_timeouts {
+
+        if cx.config.adaptive_timeouts {
             cx.raft.step(Input::AdaptToLinks(Switch::On));
         } else {
             cx.transport.set_adaptation(Adaptation::Off);
         }
-    }
-
-    pub(crate) const fn priority(&self) -> u8 {
-        self.options.priority
     }
 
     /// Passes the current measurements to the Raft core. Called before each tick that may have an
@@ -120,7 +117,7 @@ impl LinkMonitor {
         let is_transmitting = |link: &PeerLink| {
             (link.is_sending || link.is_receiving) && link.silence_millis < timeout_ms
         };
-        if self.options.adaptive_timeouts && self.links.values().any(is_transmitting) {
+        if cx.config.adaptive_timeouts && self.links.values().any(is_transmitting) {
             self.transmitted_at = Some(cx.ticks());
         }
     }
@@ -254,7 +251,7 @@ impl LinkMonitor {
         };
 
         // Only the default request timeout grows on slow links and disks. A configured one is kept.
-        let adaptive = self.options.adaptive_timeouts;
+        let adaptive = cx.config.adaptive_timeouts;
         let exchange_ms = cx.exchange_ms();
         let mut request_timeout_ms = millis(cx.config.request_timeout);
         if adaptive && cx.config.request_timeout == Config::DEFAULT_REQUEST_TIMEOUT {

@@ -29,6 +29,8 @@ pub async fn fetch_access_rules(
     addresses: &[String],
     timeout: Duration,
 ) -> Result<Option<ReportedRules>, JoinError> {
+    let env = &env.with_proxy_of(config);
+
     let member_id = load_or_create_identity(config, env)?;
     let consumer = consumer_id(member_id, config.security.key_pair().map(KeyPair::public));
     let request = encode(&JoinRequest::AccessRules {

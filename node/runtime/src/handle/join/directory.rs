@@ -208,10 +208,9 @@ async fn create_member(
         setup::choose_island(&options.island, ticket.node, &options.members, proxy.as_ref());
 
     let mut config = initial_config(directory, ticket, &options)?;
-    let mut env = options.custom.complete(None, &config.storage).map_err(OpenError::from)?;
-    if let Some(proxy) = proxy {
-        env = env.with_proxy(proxy);
-    }
+    config.proxy = proxy;
+    let env = options.custom.complete(None, &config.storage).map_err(OpenError::from)?;
+
     let requested = config.topology.members[0].clone();
     let version = Some(state_version);
     request_admission(&mut config, &env, ticket, &options.members, options.timeout, version)

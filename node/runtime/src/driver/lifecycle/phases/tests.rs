@@ -6,7 +6,7 @@
 use super::*;
 use crate::cluster::members::StorageKind;
 use crate::cluster::topology::Topology;
-use crate::driver::context::options::StartMode;
+use crate::driver::context::start_policy::StartMode;
 use crate::driver::lifecycle::formation::respond;
 use crate::driver::lifecycle::intent::Instructions;
 use crate::messages::control::ControlMessage;

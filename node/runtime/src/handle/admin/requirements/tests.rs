@@ -18,7 +18,7 @@ const TOO_OLD: u8 = 3;
 async fn restart_as(cluster: &Cluster<Store>, id: u64, protocol: u8) -> Node<Store> {
     cluster.stop([id]).await;
     let mut builder = cluster.builder(id);
-    builder.options.driver_options.capabilities.protocol = protocol;
+    builder.options.capabilities.protocol = protocol;
     builder.open(Store::default()).await.unwrap()
 }
 
@@ -170,7 +170,7 @@ async fn staged_restore_names_member_that_is_too_old() {
     let staged = cluster.builder(1).open(Store::default()).await.unwrap();
 
     let mut builder = cluster.builder(2).form_if_new(false);
-    builder.options.driver_options.capabilities.protocol = TOO_OLD;
+    builder.options.capabilities.protocol = TOO_OLD;
     let _old = builder.open(Store::default()).await.unwrap();
 
     let names_version =

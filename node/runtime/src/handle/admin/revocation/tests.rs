@@ -129,7 +129,7 @@ async fn revocation_waits_for_upgrade_of_all_members() {
     let mut cluster = Cluster::<Store>::start(3).await;
     cluster.stop([3]).await;
     let mut builder = cluster.builder(3);
-    builder.options.driver_options.capabilities.protocol = WITHOUT_REVOCATION;
+    builder.options.capabilities.protocol = WITHOUT_REVOCATION;
     let old = builder.open(Store::default()).await.unwrap();
     add(&old, None).await.unwrap();
     add(&cluster[1], None).await.unwrap();
