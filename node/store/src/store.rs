@@ -6,6 +6,7 @@ pub mod actions;
 mod change_ref;
 #[doc(hidden)]
 pub mod edit;
+mod entry;
 mod keyspace;
 #[doc(hidden)]
 pub mod page;
@@ -22,6 +23,8 @@ use crate::courier_state::Couriers;
 use crate::courier_state::error::CourierError;
 use bytes::Bytes;
 use change_ref::{ChangeRef, PutRef};
+use edit::EditKind;
+use entry::{Entry, Kind};
 use holm_raft_core::{Index, bug};
 use holm_state::codec::{decode, encode};
 use holm_state::collections::tree::Tree;
@@ -311,8 +314,8 @@ impl StateMachine for Store {
         growth: |store, commands| store.growth(commands),
         clear: |store| *store = Self::default(),
         prefetch_encoded: |store, commands| store.prefetch_encoded(commands),
-        is_slow: edit::is_slow,
-        is_extension: Self::is_extension,
+        is_slow: Self::is_slow,
+        is_extension: entry::is_extension,
         apply_extension: Self::apply_extension,
         required_extension: |store| store.extension() as u8,
         upgrade_command: || upgrade::encode(&[]),
@@ -339,33 +342,49 @@ impl Store {
         }));
     }
 
-    /// Returns whether an encoded command is outside the [`Command`] enum.
-    fn is_extension(command: &[u8]) -> bool {
-        command.first().is_some_and(|tag| *tag >= CHANGE_TAG)
+    /// Returns whether an encoded command may delete any number of keys or counters, and so take
+    /// long enough to delay a heartbeat.
+    fn is_slow(command: &[u8]) -> bool {
+        match Entry::decode(command).kind {
+            Kind::Edit(EditKind::Transaction | EditKind::DeleteCounters, _) => true,
+            Kind::Edit(EditKind::Renewal | EditKind::DeleteCounter, _)
+            | Kind::Plain(_)
+            | Kind::Change(_)
+            | Kind::Courier(_)
+            | Kind::UpgradeOnly
+            | Kind::Unknown
+            | Kind::UnknownEdit(_) => false,
+        }
     }
 
-    /// Applies an extension command, that is, a command outside the `Command` enum. The first
-    /// byte selects a multi-key change, a courier step, an upgrade or an edit. Returns the encoded
-    /// reply, or an error if the command cannot be decoded.
+    /// Applies an extension command, that is, a command outside the `Command` enum. Returns the
+    /// encoded reply, or an error if the command cannot be decoded.
     #[doc(hidden)]
     pub fn apply_extension(&mut self, command: &[u8], index: Index) -> Result<Vec<u8>, String> {
-        match command {
-            [CHANGE_TAG, rest @ ..] => encode(&self.apply_encoded_change(rest)?, Vec::new()),
-            [remote::TAG, rest @ ..] => {
-                encode(&self.apply_courier_step(decode(rest)?, index), Vec::new())
+        let Entry { upgrades, kind } = Entry::decode(command);
+
+        // From now on, every member must support these extensions.
+        for &[_, number] in upgrades {
+            self.upgraded_to = self.upgraded_to.max(upgrade::decode_extension(number)?);
+        }
+
+        match kind {
+            Kind::Change(change) => encode(&self.apply_encoded_change(change)?, Vec::new()),
+            Kind::Courier(step) => {
+                encode(&self.apply_courier_step(decode(step)?, index), Vec::new())
             }
-            // The second byte is the feature level to upgrade to. Another command may follow.
-            [upgrade::TAG, _, ..] => self.upgrade(command, index),
-            [edit::TAG, rest @ ..] => self.apply_edit(rest),
-            _ => Err("unknown command from a later version".to_owned()),
+            Kind::Edit(kind, fields) => self.apply_edit(kind, fields),
+            Kind::UpgradeOnly => Ok(Vec::new()),
+            Kind::UnknownEdit(error) => Err(error.to_string()),
+            Kind::Plain(_) | Kind::Unknown => {
+                Err("unknown command from a later version".to_owned())
+            }
         }
     }
 }
 
-/// The first byte of an encoded [`Change`]. The values 0 to 2 are the variant numbers of
-/// [`Command`]. A change is not a variant of that enum, because a new variant would break programs
-/// that match exhaustively on [`Command`] and [`Reply`]. A node proposes a change only once all
-/// members support it.
+/// The first byte of an encoded [`Change`]. A node proposes a change only once all members support
+/// it.
 const CHANGE_TAG: u8 = 3;
 
 /// A transaction that writes and removes several keys atomically. If any expected revision does not
@@ -695,7 +714,7 @@ mod tests {
         let last = Command::Delete { key: "k".into(), expect: None };
         let last = postcard::to_allocvec(&last).expect("encodes");
         assert!(
-            !Store::is_extension(&last) && Store::is_extension(golden) && last[0] + 1 == golden[0]
+            !entry::is_extension(&last) && entry::is_extension(golden) && last[0] + 1 == golden[0]
         );
     }
 

@@ -7,8 +7,9 @@ use holm_state::collections::table::{Table, TableView};
 use holm_state::extension::Extension;
 use holm_state::machine::{Position, StateMachine};
 use holm_store::courier_state::Couriers;
+use holm_store::store::actions::{Action, COURIER};
 use holm_store::store::page::KeyFilter;
-use holm_store::store::{Command, Store, remote, upgrade};
+use holm_store::store::{Command, Store};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use std::collections::BTreeSet;
@@ -68,10 +69,8 @@ fn run_store(mut store: Store, commands: &[&[u8]]) -> bool {
     are_valid
 }
 
-/// Whether an encoded command, after any two-byte upgrade prefixes, is a command for a courier.
 fn is_courier_step(command: &[u8]) -> bool {
-    let mut tags = command.iter().step_by(2);
-    tags.find(|tag| **tag != upgrade::TAG) == Some(&remote::TAG)
+    Action::of(command, &[]).iter().any(|action| action.kind == COURIER)
 }
 
 /// Applies an encoded command as a member does, and returns whether the command was valid. The

@@ -1,9 +1,10 @@
 //! Describes the commands in a store's log as [`Action`]s, for `holm inspect log`.
 
-use super::edit::{self, Edit};
+use super::edit::EditKind;
+use super::entry::{Entry, Kind};
 use super::{
-    CHANGE_TAG, Change, Changed, Command, Put, RenewalReply, Reply, Store, Transaction,
-    TransactionReply, remote, upgrade,
+    Change, Changed, Command, Put, Renewal, RenewalReply, Reply, Store, Transaction,
+    TransactionReply,
 };
 use bytes::Bytes;
 use holm_state::collections::table::TableView;
@@ -45,17 +46,17 @@ impl Action {
     /// Returns nothing for a command that can't be decoded.
     pub fn of(command: &[u8], reply: &[u8]) -> Vec<Self> {
         let plain = |kind| Some(vec![Self { kind, ..Self::default() }]);
-        let actions = match command {
-            [upgrade::TAG, _] => plain("upgrade_store"),
-            [upgrade::TAG, _, rest @ ..] if rest.first() != Some(&upgrade::TAG) => {
-                return Self::of(rest, reply);
+        let actions = match Entry::decode(command).kind {
+            Kind::Plain(command) => {
+                decode(command).map(|command| vec![Self::of_command(command, decode(reply))])
             }
-            [remote::TAG, ..] => plain(COURIER),
-            [CHANGE_TAG, rest @ ..] => decode::<Change>(rest).map(|change| {
+            Kind::Change(change) => decode::<Change>(change).map(|change| {
                 Self::of_transaction(change.into(), decode::<Changed>(reply).map(Into::into))
             }),
-            [edit::TAG, rest @ ..] => decode(rest).map(|edit| Self::of_edit(edit, reply)),
-            _ => decode(command).map(|command| vec![Self::of_command(command, decode(reply))]),
+            Kind::Courier(_) => plain(COURIER),
+            Kind::Edit(kind, fields) => Self::of_edit(kind, fields, reply),
+            Kind::UpgradeOnly => plain("upgrade_store"),
+            Kind::Unknown | Kind::UnknownEdit(_) => None,
         };
         actions.unwrap_or_default()
     }
@@ -80,12 +81,13 @@ impl Action {
         Self { value: Some(value), ttl_ms, ..Self::on_key("put", key) }
     }
 
-    fn of_edit(edit: Edit<'_>, reply: &[u8]) -> Vec<Self> {
-        let action = match edit {
-            Edit::Transaction(transaction) => {
-                return Self::of_transaction(transaction.into_owned(), decode(reply));
+    fn of_edit(kind: EditKind, fields: &[u8], reply: &[u8]) -> Option<Vec<Self>> {
+        let action = match kind {
+            EditKind::Transaction => {
+                return Some(Self::of_transaction(decode(fields)?, decode(reply)));
             }
-            Edit::Renewal(renewal) => {
+            EditKind::Renewal => {
+                let Renewal { key, ttl_ms, .. } = decode(fields)?;
                 let no_effect = match decode(reply) {
                     Some(RenewalReply::Conflict { .. }) => Some("conflict"),
                     Some(RenewalReply::Missing) => Some("missing"),
@@ -93,18 +95,17 @@ impl Action {
                     _ => None,
                 };
 
-                let ttl_ms = Some(renewal.ttl_ms);
-                Self { ttl_ms, no_effect, ..Self::on_key("renew", &renewal.key) }
+                Self { ttl_ms: Some(ttl_ms), no_effect, ..Self::on_key("renew", key) }
             }
-            Edit::DeleteCounter(name) => {
+            EditKind::DeleteCounter => {
                 let no_effect = (decode(reply) == Some(false)).then_some("missing");
-                Self { no_effect, ..Self::on_key("delete_counter", name) }
+                Self { no_effect, ..Self::on_key("delete_counter", decode::<String>(fields)?) }
             }
-            Edit::DeleteCounters(prefix) => {
-                Self::on_prefix("delete_counter_prefix", prefix, decode(reply))
+            EditKind::DeleteCounters => {
+                Self::on_prefix("delete_counter_prefix", decode::<String>(fields)?, decode(reply))
             }
         };
-        vec![action]
+        Some(vec![action])
     }
 
     /// Lists the deletions before the writes, because a key that is written is not deleted.

@@ -1,15 +1,7 @@
 //! The store commands [`Transaction`] and [`Renewal`], and the deletion of counters. Older builds
 //! lack them, so a node proposes one only once all members support its extension (feature level).
-//!
-//! ```text
-//! │ TAG u8 │ variant u8                   │ the command's fields │
-//!            0: transaction
-//!            1: renewal
-//!            2: delete one counter
-//!            3: delete counters by prefix
-//! ```
 
-use super::{Change, Changed, Store, upgrade};
+use super::{Change, Changed, Store};
 use holm_raft_core::bug;
 use holm_state::codec::{decode, encode};
 use holm_state::extension::Extension;
@@ -21,12 +13,6 @@ use std::time::Duration;
 
 /// The first byte of an encoded [`Edit`].
 pub(super) const TAG: u8 = 6;
-
-// The second byte of an encoded `Edit`, which is the number of its variant.
-pub(super) const TRANSACTION: u8 = 0;
-pub(super) const RENEWAL: u8 = 1;
-pub(super) const DELETE_COUNTER: u8 = 2;
-pub(super) const DELETE_COUNTERS: u8 = 3;
 
 /// A [`Change`] that can also delete keys by prefix, and write keys without ending their TTL.
 /// Everything is applied atomically under one revision. Propose it with `Node::transact`.
@@ -97,8 +83,7 @@ pub enum RenewalReply {
     Permanent,
 }
 
-/// A command of this module, as stored in the log.
-#[derive(Serialize, Deserialize)]
+/// A command of this module, to be proposed.
 pub enum Edit<'a> {
     Transaction(Cow<'a, Transaction>),
     Renewal(Cow<'a, Renewal>),
@@ -106,6 +91,15 @@ pub enum Edit<'a> {
     DeleteCounter(Cow<'a, str>),
     /// Deletes the counters with a prefix. The reply is their number, a `u64`.
     DeleteCounters(Cow<'a, str>),
+}
+
+/// The variant of an [`Edit`], which follows [`TAG`] in the log.
+#[derive(Clone, Copy, Serialize, Deserialize)]
+pub(super) enum EditKind {
+    Transaction,
+    Renewal,
+    DeleteCounter,
+    DeleteCounters,
 }
 
 impl Transaction {
@@ -138,18 +132,15 @@ impl Renewal {
 
 impl Edit<'_> {
     pub fn encode(&self) -> Vec<u8> {
-        encode(self, vec![TAG]).expect("strings and integers are serializable")
+        let tag = vec![TAG];
+        let encoded = match self {
+            Self::Transaction(transaction) => encode(&(EditKind::Transaction, transaction), tag),
+            Self::Renewal(renewal) => encode(&(EditKind::Renewal, renewal), tag),
+            Self::DeleteCounter(name) => encode(&(EditKind::DeleteCounter, name), tag),
+            Self::DeleteCounters(prefix) => encode(&(EditKind::DeleteCounters, prefix), tag),
+        };
+        encoded.expect("strings and integers are serializable")
     }
-}
-
-/// Returns whether an encoded command may delete any number of keys or counters, and so take long
-/// enough to delay a heartbeat. An upgrade (a tag and a feature level) may precede the command.
-pub(super) const fn is_slow(command: &[u8]) -> bool {
-    matches!(
-        command,
-        [TAG, TRANSACTION | DELETE_COUNTERS, ..]
-            | [upgrade::TAG, _, TAG, TRANSACTION | DELETE_COUNTERS, ..]
-    )
 }
 
 impl Store {
@@ -160,19 +151,19 @@ impl Store {
         self.keys.expiry(key)
     }
 
-    /// Applies an encoded [`Edit`] without its tag, and returns the encoded reply.
-    pub(super) fn apply_edit(&mut self, command: &[u8]) -> Result<Vec<u8>, String> {
-        match decode(command)? {
-            Edit::Transaction(transaction) => {
-                encode(&self.transact(transaction.into_owned()), Vec::new())
-            }
-            Edit::Renewal(renewal) => encode(&self.renew(&renewal), Vec::new()),
-            Edit::DeleteCounter(name) => {
-                let deleted = self.delete_counters(&name, |other| other == name);
+    /// Applies the encoded `fields` of an [`Edit`], and returns the encoded reply.
+    pub(super) fn apply_edit(&mut self, kind: EditKind, fields: &[u8]) -> Result<Vec<u8>, String> {
+        match kind {
+            EditKind::Transaction => encode(&self.transact(decode(fields)?), Vec::new()),
+            EditKind::Renewal => encode(&self.renew(&decode(fields)?), Vec::new()),
+            EditKind::DeleteCounter => {
+                let name: &str = decode(fields)?;
+                let deleted = self.delete_counters(name, |other| other == name);
                 encode(&(deleted > 0), Vec::new())
             }
-            Edit::DeleteCounters(prefix) => {
-                let deleted = self.delete_counters(&prefix, |name| name.starts_with(&*prefix));
+            EditKind::DeleteCounters => {
+                let prefix: &str = decode(fields)?;
+                let deleted = self.delete_counters(prefix, |name| name.starts_with(prefix));
                 encode(&deleted, Vec::new())
             }
         }
@@ -357,7 +348,7 @@ mod tests {
         let renewal = Edit::Renewal(Cow::Owned(Renewal::new("k", 5))).encode();
         assert_eq!(transaction, b"\x06\x00\x00\x00\x00\x01\x01p\x01\x01k");
         assert_eq!(renewal, b"\x06\x01\x01k\x05\x00");
-        let commands = [upgrade::encode(&transaction), transaction, renewal];
-        assert_eq!(commands.map(|command| is_slow(&command)), [true, true, false]);
+        assert_eq!(Edit::DeleteCounter("k".into()).encode(), b"\x06\x02\x01k");
+        assert_eq!(Edit::DeleteCounters("p".into()).encode(), b"\x06\x03\x01p");
     }
 }

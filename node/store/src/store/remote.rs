@@ -1,7 +1,5 @@
 //! The payloads of a [`Store`]'s couriers: a [`Request`] from the remote cluster, and its
 //! [`RemoteReply`].
-//!
-//! In the log, a [`Step`] is an extension command like [`Change`], and starts with the byte 4.
 
 use super::{Change, Changed, Key, Put, Reply, Store, Versioned};
 use crate::courier_state;

@@ -4,7 +4,9 @@
 //! Tombstones of the store's own keys do not count: their number is bounded, and every deletion
 //! must free space.
 
-use super::{CHANGE_TAG, CommandRef, Key, Store, edit, remote, upgrade};
+use super::edit::EditKind;
+use super::entry::{Entry, Kind, is_extension};
+use super::{CommandRef, Key, Store};
 use holm_raft_core::Index;
 use holm_state::collections::tree::Tree;
 
@@ -42,28 +44,28 @@ impl Store {
 
     /// Returns an upper bound of the bytes that an encoded command adds to any store.
     #[doc(hidden)]
-    pub fn growth_max(mut command: &[u8]) -> u64 {
-        // An upgrade adds nothing itself, but may be followed by another command.
-        while let [upgrade::TAG, _, rest @ ..] = command {
-            command = rest;
-        }
+    pub fn growth_max(command: &[u8]) -> u64 {
+        let bound_by_length = |bytes: &[u8]| bytes.len() as u64 * STEP_GROWTH_FACTOR;
 
-        match command {
-            [] => 0,
-            // A transaction begins with its change.
-            [CHANGE_TAG, change @ ..] | [edit::TAG, edit::TRANSACTION, change @ ..] => {
-                change_growth_max(change)
-            }
-            // A renewal only replaces an expiry time, and the other edits delete counters.
-            [edit::TAG, edit::RENEWAL | edit::DELETE_COUNTER | edit::DELETE_COUNTERS, ..] => 0,
-            // A courier command is not decoded here, so its bound follows from its length.
-            [remote::TAG, step @ ..] => step.len() as u64 * STEP_GROWTH_FACTOR,
-            _ => match postcard::from_bytes(command) {
+        match Entry::decode(command).kind {
+            Kind::Plain(plain) => match postcard::from_bytes(plain) {
                 Ok(CommandRef::Put { key, value, .. }) => key_bytes(key.len(), value.len()),
                 Ok(CommandRef::Add { name, .. }) => counter_bytes(name),
                 Ok(CommandRef::Delete { .. }) => 0,
-                Err(_) => command.len() as u64 * STEP_GROWTH_FACTOR,
+                Err(_) => bound_by_length(plain),
             },
+            // A transaction begins with its change.
+            Kind::Change(change) | Kind::Edit(EditKind::Transaction, change) => {
+                change_growth_max(change)
+            }
+            // A renewal only replaces an expiry time.
+            Kind::Edit(
+                EditKind::Renewal | EditKind::DeleteCounter | EditKind::DeleteCounters,
+                _,
+            )
+            | Kind::UpgradeOnly => 0,
+            Kind::Courier(step) => bound_by_length(step),
+            Kind::Unknown | Kind::UnknownEdit(_) => bound_by_length(command),
         }
     }
 
@@ -72,7 +74,7 @@ impl Store {
         let bytes_before = self.bytes();
         for command in commands {
             // The reply is irrelevant, and so is the log index that a reply may contain.
-            if Self::is_extension(command) {
+            if is_extension(command) {
                 let _ = self.apply_extension(command, Index(0));
             } else {
                 let _ = self.apply_encoded(command);
@@ -105,7 +107,7 @@ pub(super) fn total_counter_bytes(counters: &Tree<Key, i64>) -> u64 {
 mod tests {
     use super::*;
     use crate::courier_state::policy::Policy;
-    use crate::store::{Change, Command, Put, Renewal, Transaction};
+    use crate::store::{Change, Command, Put, Renewal, Transaction, edit, remote, upgrade};
     use holm_raft_core::{LogTime, split_mix};
     use holm_state::codec::{decode, encode};
     use holm_state::machine::{Position, StateMachine};
@@ -156,7 +158,7 @@ mod tests {
         for index in 1..2_000 {
             store.advance(Position::of(Index(index), LogTime(index)));
             let (command, before) = (random_command(&mut seed), store.clone());
-            if Store::is_extension(&command) {
+            if is_extension(&command) {
                 store.apply_extension(&command, Index(index)).unwrap();
             } else {
                 store.apply_encoded(&command).unwrap();

@@ -55,7 +55,8 @@ pub(super) enum Response {
 }
 
 impl Write {
-    /// Decodes a command in the log. Returns `None` if the entry writes nothing.
+    /// Decodes a command in the log. Returns `None` if the entry writes nothing. The model has its
+    /// own decoder, because it could not find a bug in one that it shares with the store.
     pub(super) fn decode(encoded: &[u8]) -> postcard::Result<Option<Self>> {
         use postcard::from_bytes;
         Ok(Some(match encoded {
