@@ -4,6 +4,7 @@
 mod addresses;
 mod alone;
 mod applying;
+pub(crate) mod backoff;
 mod bank;
 mod batcher;
 mod batches;

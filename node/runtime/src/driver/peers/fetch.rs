@@ -292,3 +292,67 @@ impl Fetch {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::health::status::MemberStatus;
+    use crate::testing::{Cluster, Counter};
+    use crate::tests::backoff::Attempts;
+
+    /// Starts a fetch whose only source always sends `response`, and counts the downloads that
+    /// begin. The fetch runs until the returned sender is dropped.
+    fn start(
+        env: Environment,
+        response: Result<Bytes, CallError>,
+    ) -> (Attempts, oneshot::Sender<()>) {
+        let (requests, mut inbox) = mpsc::channel(1);
+        let (running, cancelled) = oneshot::channel();
+        let fetch = Fetch {
+            chunk_bytes: CHUNK_BYTES_MAX,
+            bytes_per_second: u64::MAX,
+            env,
+            system: SharedState::for_test(),
+            requests: requests.downgrade(),
+            index_min: 0,
+            timeout: WINDOW_TIME_MAX,
+            cancelled: Some(cancelled),
+        };
+        let members = vec![MemberStatus { node: 2, ..MemberStatus::default() }];
+        let (_, status) = watch::channel(Status { node: 1, members, ..Status::default() });
+        tokio::spawn(fetch.run(status, mpsc::unbounded_channel().0));
+
+        let attempts = Attempts::default();
+        let recorder = attempts.clone();
+        tokio::spawn(async move {
+            // The fetch has only a weak sender, which does not keep the inbox open.
+            let _requests = requests;
+            while let Some(DriverRequest::Call { call, reply, .. }) = inbox.recv().await {
+                if matches!(call, Call::Fetch(FetchRequest { bytes: 0, .. })) {
+                    recorder.record();
+                }
+                reply.send(response.clone()).unwrap();
+            }
+        });
+        (attempts, running)
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn fetch_backs_off_without_a_source() {
+        let (attempts, _running) = start(Environment::in_memory(), Err(CallError::Unreachable));
+        attempts.assert_backoff(RETRY_PAUSE).await;
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn fetch_pauses_longer_on_a_full_disk() {
+        let cluster = Cluster::<Counter>::new(1);
+        cluster.disk(1).set_capacity(0);
+
+        // The snapshot's term, index, length and checksum, and its only byte.
+        let chunk = Bytes::from_static(&[1, 1, 1, 0, 7]);
+        let (attempts, _running) = start(cluster.env(1), Ok(chunk));
+
+        assert_eq!(attempts.count_during(DISK_PAUSE).await, 1);
+        assert_eq!(attempts.count_during(DISK_PAUSE).await, 1);
+    }
+}

@@ -295,3 +295,61 @@ fn try_write_offer(offered: &OfferedEntries, disk: &dyn Disk) -> Result<bool, Er
     }
     Ok(false)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::{Cluster, Counter};
+    use crate::tests::backoff::Attempts;
+    use holm_raft_core::Incarnation;
+    use holm_wal::MemoryDisk;
+
+    async fn start_transport(cluster: &Cluster<Counter>, id: u64) -> Links {
+        let mut config = cluster.config(id);
+        let env = cluster.env(id);
+        let me = MemberId::new(NodeId(id), Incarnation(1));
+        let peers = peers_from_file(&config);
+        let settings = transport_config(&mut config, &env, me, Epoch::UNASSIGNED, peers).await;
+        Transport::start(settings.unwrap()).unwrap()
+    }
+
+    /// Starts a peer that offers nothing, and counts the requests that it receives. Returns once
+    /// the peer is connected to member 1.
+    async fn start_silent_peer(cluster: &Cluster<Counter>, id: u64) -> Attempts {
+        let (transport, mut inbound) = start_transport(cluster, id).await;
+        let is_link = |event| matches!(event, Inbound::Up { peer } if peer.node == NodeId(1));
+        while !is_link(inbound.recv().await.unwrap()) {}
+
+        let attempts = Attempts::default();
+        let recorder = attempts.clone();
+        tokio::spawn(async move {
+            let _transport = transport;
+            while let Some(event) = inbound.recv().await {
+                if matches!(event, Inbound::Note { .. }) {
+                    recorder.record();
+                }
+            }
+        });
+        attempts
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn requests_back_off_until_another_peer_connects() {
+        let cluster = Cluster::<Counter>::new(3);
+        let mut links = start_transport(&cluster, 1).await;
+        let peers = [NodeId(2), NodeId(3)];
+        let disk = MemoryDisk::new();
+        let repair = fetch_missing_entries(1, &peers, Index(3)..=Index(9), None, &mut links, &disk);
+
+        let checks = async {
+            for NodeId(id) in peers {
+                start_silent_peer(&cluster, id).await.assert_backoff(REQUEST_INTERVAL).await;
+            }
+        };
+        tokio::select! {
+            biased;
+            () = checks => {}
+            result = repair => panic!("the repair has ended: {result:?}"),
+        }
+    }
+}
