@@ -58,6 +58,23 @@ fn partial_import_is_unknown() {
 }
 
 #[test]
+fn partial_compaction_is_unknown() {
+    let mut cluster = TestCluster::start(3, "");
+    let leader = cluster.leader();
+    let follower = leader % 3 + 1;
+    cluster.kill(follower);
+
+    let message = "1 of 3 members did not compact completely; check `holm status`, and try again";
+    let report = cluster.holm(leader, "compact").fails(UNKNOWN, message).stdout;
+    assert!(report.contains(&format!("member {follower}: failed: ")), "{report}");
+    assert_eq!(report.matches("disk usage went from").count(), 2, "{report}");
+
+    cluster
+        .holm(leader, &format!("compact --node {follower}"))
+        .fails(FAILED, "no log was compacted");
+}
+
+#[test]
 #[cfg(target_os = "linux")]
 fn lost_output_of_write_is_unknown() {
     let cluster = TestCluster::start(1, "");

@@ -83,7 +83,7 @@ fn full_store_survives_under_memory_cap() {
     cluster.kill(3);
     assert_eq!(put(&cluster, 1, 0, &value), 200, "an overwrite does not grow the store");
     let (code, message) = run(&cluster, "compact");
-    assert!(code == 1 && message.contains("member 3: failed: "), "{message}");
+    assert!(code == 6 && message.contains("member 3: failed: "), "{message}");
     let (code, message) = run(&cluster, "verify");
     assert!(code == 1 && message.contains("member 3: unavailable: "), "{message}");
     cluster.restart(3);
