@@ -1,6 +1,8 @@
 //! Tests of clusters without hand-written files: keys and topology built in code, the directories
 //! that `Config::init` creates, and `form_if_new`.
 
+mod proxies;
+
 use crate::testing::Counter;
 use crate::topology::{Member, Topology};
 use crate::{
