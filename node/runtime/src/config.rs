@@ -122,8 +122,8 @@ pub struct Config {
     /// The interval of the Raft timer, at least 1 ms. Default: 10 ms.
     pub tick: Duration,
     /// The minimum election timeout, in ticks. Each timeout is randomized between this value and
-    /// twice this value. Members may use different values, and
-    /// [lengthen](Self::adaptive_timeouts) the timeout on long links. Default: 15.
+    /// twice this value. Members may use different values, and [lengthen](Self::adaptive_timeouts)
+    /// the timeout on long links. Default: 15.
     pub election_ticks: u32,
     /// The heartbeat interval, in ticks. Above 100 ms, it also makes pings rarer. Default: 3.
     ///
@@ -144,8 +144,8 @@ pub struct Config {
     /// on priorities, so any voter can be elected.
     pub priority: u8,
     /// The timeout of proposals and reads that do not specify their own. Default: 5 s, which
-    /// [grows](Self::adaptive_timeouts) to twelve round trips on long links, and
-    /// while a large command crosses a thin link.
+    /// [grows](Self::adaptive_timeouts) to twelve round trips on long links, and while a large
+    /// command crosses a thin link.
     pub request_timeout: Duration,
     /// The time for which the reply to a command with an idempotency key is retained. Only time
     /// during which the cluster has a leader counts (log time). Default: 10 min.

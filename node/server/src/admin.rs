@@ -11,11 +11,10 @@ pub use commands::CommandApi;
 pub use run::Stopping;
 
 use crate::connections::{HttpServer, Routes};
-use crate::file::serving::{client_cas, origins, read_serving};
-use crate::file::{Serving, secrets};
+use crate::file::{secrets, serving};
 use crate::http::{self, Gate, Guarded, KnownHosts};
 use crate::memory;
-use crate::tls::{WithCertificates, expiry};
+use crate::tls::expiry;
 use axum::Router;
 use axum::extract::Request;
 use holm_runtime::cluster::topology::{FileError, Topology};
@@ -57,14 +56,14 @@ const NO_AUTHENTICATION: &str = "HTTP authentication is disabled: anyone who can
 /// ```
 #[derive(Clone, Debug)]
 pub struct Admin {
-    http: String,
+    pub(crate) http: String,
     /// The address at which the other members dial this one.
-    peer_address: Option<String>,
+    pub(crate) peer_address: Option<String>,
     pub(crate) gate: Arc<Gate>,
     /// Whether clients must present a certificate.
     guarded: Guarded,
-    is_auth_off: bool,
-    tls: Option<watch::Sender<Arc<ServerConfig>>>,
+    pub(crate) is_auth_off: bool,
+    pub(crate) tls: Option<watch::Sender<Arc<ServerConfig>>>,
     /// The certificates that `tls` was built from.
     pub(crate) certificates: watch::Sender<Vec<CertificateStatus>>,
     /// The secrets file, or `None` if peer links are insecure.
@@ -91,7 +90,7 @@ impl Admin {
     /// # Errors
     /// Names the first invalid or unsafe setting.
     pub fn from_dir(directory: impl AsRef<Path>) -> Result<Self, FileError> {
-        let admin = Settings::load(directory.as_ref(), Self::from_settings)?;
+        let admin = Settings::load_dir(directory.as_ref(), Self::from_settings)?;
         Ok(Self { directory: Some(directory.as_ref().into()), ..admin })
     }
 
@@ -102,7 +101,7 @@ impl Admin {
     /// # Errors
     /// Names the first invalid or unsafe setting.
     pub fn from_toml(text: &str) -> Result<Self, FileError> {
-        Self::from_settings(&Settings::parse(text, "".as_ref(), &<_>::default(), &<_>::default())?)
+        Self::from_settings(&Settings::parse(text, "".as_ref(), &<_>::default())?)
     }
 
     /// Serves the API on the address `http` until the member stops, and returns the reason.
@@ -184,7 +183,7 @@ impl Admin {
         node: &Node<S>,
         directory: impl AsRef<Path>,
     ) -> Result<(), FileError> {
-        let serving_result = Settings::load(directory.as_ref(), |settings| {
+        let serving_result = Settings::load_dir(directory.as_ref(), |settings| {
             self.reload_serving(&self.read_again(settings)?)
         });
 
@@ -196,16 +195,15 @@ impl Admin {
 
     /// Reads the settings for a reload, which can't change the address.
     fn read_again(&self, settings: &Settings) -> Result<Self, FileError> {
-        Self::new(settings, self.http.clone(), read_serving(settings, &self.http)?, None)
+        Self::new(settings, self.http.clone(), None)
     }
 
     fn from_settings(settings: &Settings) -> Result<Self, FileError> {
         let http = with_default_port("http", settings.http.as_deref(), HTTP_PORT)?;
         let http = http.unwrap_or_else(|| format!("127.0.0.1:{HTTP_PORT}"));
-        let serving = read_serving(settings, &http)?;
 
         // The topology only supplies a host name, and opening the member reports its errors.
-        Self::new(settings, http, serving, settings.read_topology().ok().as_ref())
+        Self::new(settings, http, settings.read_topology().ok().as_ref())
     }
 
     /// Builds the settings of an API on the address `http`. A browser may reach the API under the
@@ -213,20 +211,26 @@ impl Admin {
     pub(crate) fn new(
         settings: &Settings,
         http: String,
-        serving: WithCertificates<Serving>,
         topology: Option<&Topology>,
     ) -> Result<Self, FileError> {
-        let Serving { tokens, tls, guarded, limits, points: routing } = serving.config;
+        let tokens = serving::tokens(settings, &http)?;
+        let (tls, certificates) = match serving::tls_config(settings)? {
+            Some(loaded) => (Some(Arc::new(loaded.config)), loaded.certificates),
+            None => (None, Vec::new()),
+        };
+        let needs_certificate = settings.tls_client_ca.is_some();
+        let guarded = if needs_certificate { Guarded::ByCertificates } else { Guarded::No };
+
         let peer_address =
             topology.and_then(|topology| topology.member(settings.node?)?.address.clone());
         let addresses = peer_address.iter().chain([&http]);
         let known_hosts = KnownHosts {
             configured: addresses.map(|address| host(address).into()).collect(),
-            hosts: routing.and_then(|routing| routing.hosts),
-            origins: origins(settings)?,
+            hosts: serving::routing(settings)?.and_then(|routing| routing.hosts),
+            origins: serving::origins(settings)?,
         };
 
-        let mut gate = Gate::new(tokens, guarded, limits);
+        let mut gate = Gate::new(tokens, guarded, serving::limits(settings));
         if let Some(timeout_ms) = settings.http_idle_timeout_ms {
             gate = gate.with_idle_timeout(Duration::from_millis(timeout_ms));
         }
@@ -234,24 +238,21 @@ impl Admin {
         let gate = gate.with_known_hosts(known_hosts);
         let gate = Arc::new(gate.with_bodies_bytes_max(memory::bodies_bytes_max()));
 
-        let client_cas = client_cas(settings)?;
+        let client_cas = serving::client_cas(settings)?;
         gate.rules.update(|rules| {
             rules.client_cas = client_cas;
             rules.has_tls = tls.is_some();
         });
 
-        let tls = tls.map(watch::Sender::new);
-        let certificates = watch::Sender::new(serving.certificates);
-        let secrets = settings.secrets.clone();
         Ok(Self {
             http,
             peer_address,
             gate,
             guarded,
             is_auth_off: settings.auth == Some(Off::Off),
-            tls,
-            certificates,
-            secrets,
+            tls: tls.map(watch::Sender::new),
+            certificates: watch::Sender::new(certificates),
+            secrets: settings.secrets.clone(),
             directory: None,
         })
     }

@@ -16,17 +16,10 @@ use holm_runtime::config::{Config, settings};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv6Addr};
-use std::ops::RangeInclusive;
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 use tokio::net::TcpStream;
 
-/// The bounds of `http_connections_max` and `http_connections_per_address_max`, in connections.
-pub const CONNECTIONS: RangeInclusive<usize> = settings::CONNECTIONS;
-/// The bounds of `http_requests_per_second`, in requests.
-pub const REQUESTS_PER_SECOND: RangeInclusive<u32> = settings::REQUESTS_PER_SECOND;
-/// The bounds of `http_header_timeout_ms` and `http_body_timeout_ms`, in milliseconds.
-pub const TIMEOUT_MS: RangeInclusive<u64> = settings::TIMEOUT_MS;
 /// The default of `http_idle_timeout_ms`. It exceeds the usual idle timeout of proxies and
 /// connection pools, so that the client closes an idle connection first.
 pub(crate) const IDLE_TIMEOUT: Duration = Duration::from_secs(75);
@@ -80,7 +73,7 @@ impl Limits {
     /// Enlarges the member's queues by one read for each long poll. One change can wake them all,
     /// and neither they nor other requests may then be refused.
     pub(crate) fn make_room_for_long_polls(&self, config: &mut Config) {
-        let reads = self.long_polls_max().min(*CONNECTIONS.end());
+        let reads = self.long_polls_max().min(*settings::CONNECTIONS.end());
         config.inbox_requests_max += reads;
         config.waiting_requests_max += reads;
     }

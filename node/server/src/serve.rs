@@ -8,16 +8,15 @@ pub use preflight::check;
 
 use crate::admin::{Admin, bind_error};
 use crate::connections::{HttpServer, Routes};
-use crate::file::{HttpOptions, ServeConfig, Storage};
+use crate::file::ServeConfig;
 use crate::http::{Dispatcher, StartupRoutes};
 use crate::member_thread::{MemberThread, ThreadLayout};
 use crate::signals::{Control, drain_timeout};
 use crate::store_limit::StoreLimit;
 use crate::systemd;
 use holm_runtime::cluster::topology::FileError;
-use holm_runtime::config;
 use holm_runtime::config::stop::Stop;
-use holm_runtime::config::{Config, Listen, Start};
+use holm_runtime::config::{Start, Storage};
 use holm_runtime::handle::{Node, NodeBuilder, NodeInternals};
 use holm_runtime::health::status::Status;
 use holm_runtime::storage::open::{JOIN_HINT, OpenError, WAIT_HINT};
@@ -72,8 +71,14 @@ pub enum Bootstrap {
 }
 
 impl Bootstrap {
-    const fn start(self) -> Start {
-        if matches!(self, Self::Always) { Start::Bootstrap } else { Start::Join }
+    /// Makes the member of `builder` form a cluster under this condition.
+    fn apply(self, builder: NodeBuilder<Store>) -> NodeBuilder<Store> {
+        match self {
+            Self::Never => builder,
+            Self::Always => builder.configure(|config| config.start = Start::Bootstrap),
+            Self::IfEmpty => builder.form_if_new(true).join_if_formed(true),
+            Self::Development => builder.form_at_once_if_new(),
+        }
     }
 }
 
@@ -93,29 +98,21 @@ pub struct DataDirectories {
 pub fn serve(
     runtime: &tokio::runtime::Runtime,
     config: ServeConfig,
-    http_options: HttpOptions,
     data_directories: DataDirectories,
-    load_config: &dyn Fn() -> Result<HttpOptions, FileError>,
+    load_config: &dyn Fn() -> Result<ServeConfig, FileError>,
     bootstrap: Bootstrap,
     control: Control,
 ) -> Result<(), ServeError> {
-    let member: std::pin::Pin<Box<dyn Future<Output = _>>> = Box::pin(run_member(
-        config,
-        http_options,
-        data_directories,
-        load_config,
-        bootstrap,
-        control,
-    ));
+    let member: std::pin::Pin<Box<dyn Future<Output = _>>> =
+        Box::pin(run_member(config, data_directories, load_config, bootstrap, control));
     runtime.block_on(member)
 }
 
 /// Starts the member and its HTTP server, and shuts both down on request or when the node stops.
 async fn run_member(
     config: ServeConfig,
-    http_options: HttpOptions,
     data_directories: DataDirectories,
-    load_config: impl Fn() -> Result<HttpOptions, FileError>,
+    load_config: impl Fn() -> Result<ServeConfig, FileError>,
     bootstrap: Bootstrap,
     control: Control,
 ) -> Result<(), ServeError> {
@@ -123,34 +120,25 @@ async fn run_member(
         tracing::warn!("{warning}");
     }
 
+    let ServeConfig { mut member, admin, routing, thread_layout, store_bytes_max } = config;
     let stop = &control.stop;
-    let admin = &http_options.admin;
     let listener = admin.bind().await.map_err(|error| ServeError::Start(error.to_string()))?;
     let thread = MemberThread::start();
     let thread = thread
         .map_err(|error| ServeError::Start(format!("can't start the member thread: {error}")))?;
 
-    let only_dials = config.listen.is_none();
-    let has_tls = config.serving.tls.is_some();
-    let routing = config.serving.points.clone();
-    let mut config = config.into_config(bootstrap.start());
-    let storage = config.storage.clone();
+    let only_dials = member.listen.is_none();
+    let storage = member.storage.clone();
 
     // During a shutdown, the requests in flight must leave time for the leadership transfer.
-    let transfer_ticks = config.election_ticks.saturating_mul(TRANSFER_ELECTION_TIMEOUTS);
-    let drain_timeout = drain_timeout(config.tick * transfer_ticks);
+    let transfer_ticks = member.election_ticks.saturating_mul(TRANSFER_ELECTION_TIMEOUTS);
+    let drain_timeout = drain_timeout(member.tick * transfer_ticks);
 
-    admin.gate.limits().make_room_for_long_polls(&mut config);
+    admin.gate.limits().make_room_for_long_polls(&mut member);
+    let store_limit = StoreLimit::new(store_bytes_max, &member, admin.tls.is_some());
 
-    let store_limit = StoreLimit::new(http_options.store_bytes_max, &config, has_tls);
-    let bootstrap_if_empty = bootstrap == Bootstrap::IfEmpty;
-    let builder = http_options.node_builder(config).store_bytes_max(store_limit.bytes_max);
-    let builder = if bootstrap == Bootstrap::Development {
-        builder.form_at_once_if_new()
-    } else {
-        builder.form_if_new(bootstrap_if_empty).join_if_formed(bootstrap_if_empty)
-    };
-    let node_or_stopped = open(&thread, builder, &storage, &listener, admin, stop.clone()).await?;
+    let builder = bootstrap.apply(Node::builder(member)).store_bytes_max(store_limit.bytes_max);
+    let node_or_stopped = open(&thread, builder, &storage, &listener, &admin, stop.clone()).await?;
     let Some(node) = node_or_stopped else { return Ok(()) };
     node.handle().update_report(|report| report.data_directories = data_directories.paths);
     if node.is_witness() {
@@ -175,12 +163,12 @@ async fn run_member(
     let serving = async {
         tokio::select! {
             stop = node.stopped() => Err(ServeError::Stopped { node: node.id(), stop }),
-            served = serve_http(server, listener, &thread, http_options.thread_layout) => served,
+            served = serve_http(server, listener, &thread, thread_layout) => served,
             never = end_long_polls(&control, &http_routes) => match never {},
             never = store_limit.enforce(&node, admin.gate.slots()) => match never {},
         }
     };
-    let load = || Some(load_config().map(|options| options.admin));
+    let load = || Some(load_config().map(|config| config.admin));
     admin.supervise(node.handle(), &control, drain_timeout, serving, load).await
 }
 
@@ -189,7 +177,7 @@ async fn run_member(
 async fn open(
     thread: &MemberThread,
     builder: NodeBuilder<Store>,
-    storage: &config::Storage,
+    storage: &Storage,
     http: &TcpListener,
     admin: &Admin,
     mut stop: watch::Receiver<bool>,
@@ -238,22 +226,22 @@ async fn serve_during_repair(
 impl ServeError {
     /// Converts an error from opening the node into a message that names the path or address, the
     /// problem and a hint.
-    pub(crate) fn from_open_error(error: OpenError, storage: &config::Storage) -> Self {
+    pub(crate) fn from_open_error(error: OpenError, storage: &Storage) -> Self {
         match (error, storage) {
-            (OpenError::Log(error), config::Storage::Disk(path)) => {
+            (OpenError::Log(error), Storage::Disk(path)) => {
                 let hint = match &error {
                     holm_wal::Error::Io { source, .. } => data_dir_hint(source),
                     _ => "",
                 };
                 Self::Log(format!("data_dir {}: {error}{hint}", path.display()))
             }
-            (OpenError::Corrupt(reason), config::Storage::Disk(path)) => {
+            (OpenError::Corrupt(reason), Storage::Disk(path)) => {
                 Self::Log(format!("data_dir {}: {reason}", path.display()))
             }
-            (OpenError::Storage(reason), config::Storage::Disk(path)) => {
+            (OpenError::Storage(reason), Storage::Disk(path)) => {
                 Self::Start(format!("data_dir {}: {}", path.display(), with_cli_hint(reason)))
             }
-            (OpenError::Log(error), config::Storage::Memory) => Self::Log(error.to_string()),
+            (OpenError::Log(error), Storage::Memory) => Self::Log(error.to_string()),
             (OpenError::Listen { address, source }, _) => {
                 Self::Start(bind_error("listen", &address, &source))
             }
@@ -330,42 +318,6 @@ async fn serve_http(
                                    please report this as a bug"
         ))
     })
-}
-
-impl ServeConfig {
-    /// Converts the server configuration into the library's `Config`. Durations are rounded up to
-    /// whole ticks.
-    pub fn into_config(self, start: Start) -> Config {
-        let mut config = Config::new(self.cluster, self.node, self.topology, self.security);
-        config.start = start;
-        config.directory = self.directory;
-        config.listen = self.listen.map(Listen::Address);
-        config.storage = match self.storage {
-            Storage::Memory => config::Storage::Memory,
-            Storage::Directory(path) => config::Storage::Disk(path),
-        };
-        config.allow_memory_majority = self.allow_memory_majority;
-
-        let ticks = |duration| config::settings::count_ticks(duration, config.tick);
-        config.election_ticks = self.election_timeout.map_or(config.election_ticks, ticks);
-        config.heartbeat_ticks = self.heartbeat.map_or(config.heartbeat_ticks, ticks);
-        config.request_timeout = self.request_timeout.unwrap_or(config.request_timeout);
-        config.idempotency_retention =
-            self.idempotency_retention.unwrap_or(config.idempotency_retention);
-
-        config.snapshot_entries = self.snapshot_entries.unwrap_or(config.snapshot_entries);
-        config.snapshot_log_bytes = self.snapshot_log_bytes.unwrap_or(config.snapshot_log_bytes);
-        config.snapshot_bytes_per_second = self.snapshot_bytes_per_second;
-        config.relay_bytes_per_second =
-            self.relay_bytes_per_second.unwrap_or(config.relay_bytes_per_second);
-        config.relay_queue_bytes_max =
-            self.relay_queue_bytes.unwrap_or(config.relay_queue_bytes_max);
-
-        config.frame_bytes_max = self.frame_bytes_max.unwrap_or(config.frame_bytes_max);
-        config.segment_bytes = self.segment_bytes.unwrap_or(config.segment_bytes);
-        config.verify_log = self.verify_log;
-        config
-    }
 }
 
 /// Ends all long polls when the shutdown begins, so that they don't delay it.

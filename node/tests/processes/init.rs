@@ -2,8 +2,8 @@
 //! and no existing file is overwritten.
 
 use crate::support::{Outcome, PROGRAM, Run, command, holm};
-use holm::config::{KeyPair, KeyRing, PrivateKey, PublicKey, Security};
-use holm_server::file::{Overrides, ServeConfig, Storage};
+use holm::config::{KeyPair, KeyRing, PrivateKey, PublicKey, Security, Storage};
+use holm_server::file::{Overrides, ServeConfig};
 use std::collections::BTreeSet;
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -70,12 +70,12 @@ fn init_writes_valid_private_files() {
     let mut identities = BTreeSet::new();
     for id in 1..=3 {
         let config = load(&root.path().join("new"), id);
-        assert_eq!((config.cluster.as_str(), config.node), ("harbour", id));
-        assert_eq!(config.listen, Some(format!("127.0.0.1:760{id}")));
-        assert_eq!(config.http, format!("127.0.0.1:768{id}"));
+        assert_eq!((config.member.cluster.as_str(), config.member.node), ("harbour", id));
+        assert_eq!(config.listen(), Some(&*format!("127.0.0.1:760{id}")));
+        assert_eq!(config.http(), format!("127.0.0.1:768{id}"));
         let data = root.path().join(format!("new/node{id}/data"));
-        assert_eq!(config.storage, Storage::Directory(data));
-        let Security::Sealed { pair, ring } = config.security else { panic!("insecure") };
+        assert_eq!(config.member.storage, Storage::Disk(data));
+        let Security::Sealed { pair, ring } = config.member.security else { panic!("insecure") };
         identities.insert((pair.public(), ring.first().id()));
     }
     let keys: BTreeSet<_> = identities.iter().map(|(key, _)| key).collect();
@@ -127,9 +127,9 @@ fn init_accepts_member_addresses() {
     let root = temp_dir();
     run_ok(root.path(), "init --members 2 --address 10.0.0.1 --address [fd00::2]:99 --dir new");
     let new = root.path().join("new");
-    assert_eq!(load(&new, 1).listen.as_deref(), Some("10.0.0.1:7600"));
-    assert_eq!(load(&new, 2).listen.as_deref(), Some("[fd00::2]:99"));
-    assert_eq!([load(&new, 1).http, load(&new, 2).http], ["127.0.0.1:7680"; 2]);
+    assert_eq!(load(&new, 1).listen(), Some("10.0.0.1:7600"));
+    assert_eq!(load(&new, 2).listen(), Some("[fd00::2]:99"));
+    assert_eq!([load(&new, 1).http(), load(&new, 2).http()], ["127.0.0.1:7680"; 2]);
     let result = run_failing(root.path(), "init --members 3 --address 10.0.0.1 --dir other");
     let expected = "holm: --address: 1 are given for 3 members; specify one address per member\n";
     assert_eq!(result, (2, expected.into()));
@@ -144,11 +144,11 @@ fn init_accepts_member_addresses() {
 fn init_gives_named_members_separate_listeners() {
     let root = temp_dir();
     run_ok(root.path(), "init --tls --site a=m1 --site b=m2 --witness w --dir new");
-    assert_eq!(load(&root.path().join("new"), 3).listen.as_deref(), Some("*:7600"));
+    assert_eq!(load(&root.path().join("new"), 3).listen(), Some("*:7600"));
     for id in 1..=2 {
         let config = load(&root.path().join("new"), id);
-        assert_eq!(config.listen, Some(format!("m{id}:7600")));
-        assert_eq!(config.http, format!("m{id}:7680"));
+        assert_eq!(config.listen(), Some(&*format!("m{id}:7600")));
+        assert_eq!(config.http(), format!("m{id}:7680"));
     }
 }
 
@@ -158,16 +158,17 @@ fn init_creates_sites_and_witness() {
     let out = run_ok(root.path(), "init --dir new --site north=a,b --site south=c,d --witness w");
     assert!(out.contains("Member 5 is the witness") && !out.contains("warning"), "{out}");
     let witness = load(&root.path().join("new"), 5);
-    assert_eq!(witness.topology.witness().map(|member| member.id), Some(5));
-    assert_eq!((witness.listen.as_deref(), &*witness.http), (Some("*:7600"), "127.0.0.1:7680"));
-    let may_dial = [(1, 2), (1, 5), (1, 3), (5, 1)].map(|(a, b)| witness.topology.may_dial(a, b));
+    assert_eq!(witness.member.topology.witness().map(|member| member.id), Some(5));
+    assert_eq!((witness.listen(), witness.http()), (Some("*:7600"), "127.0.0.1:7680"));
+    let may_dial =
+        [(1, 2), (1, 5), (1, 3), (5, 1)].map(|(a, b)| witness.member.topology.may_dial(a, b));
     assert_eq!(may_dial, [true, true, false, false]);
     let own_files = files(&root.path().join("new/node5")).into_iter().map(|(path, _)| path);
     assert!(own_files.eq(["admin.token", "holm.toml", "member.key", "secrets"].map(PathBuf::from)));
 
     run_ok(root.path(), "init --dir local --witness");
     let second = load(&root.path().join("local"), 2);
-    assert_eq!((second.listen, &*second.http), (None, "127.0.0.1:7682"));
+    assert_eq!((second.listen(), second.http()), (None, "127.0.0.1:7682"));
     let out = run_ok(root.path(), "init --dir uneven --members 3 --witness");
     assert!(out.contains("warning: `site-a` has 2 of the 4 voters"), "{out}");
     for line in ["--members 1 --witness", "--site a=10.0.0.1 --site b --witness"] {
@@ -192,10 +193,10 @@ fn init_adds_keys_to_topology_file() {
     run_ok(root.path(), "init --topology t.toml --dir new");
     let new = root.path().join("new");
     let (four, seven) = (load(&new, 4), load(&new, 7));
-    assert_eq!((four.listen.as_deref(), seven.listen), (Some("10.0.0.4:7600"), None));
-    let mut topology = four.topology.clone();
-    for (member, config) in topology.members.iter_mut().zip([four.security, seven.security]) {
-        let Security::Sealed { pair, .. } = config else { panic!("insecure") };
+    assert_eq!((four.listen(), seven.listen()), (Some("10.0.0.4:7600"), None));
+    let mut topology = four.member.topology.clone();
+    for (member, config) in topology.members.iter_mut().zip([four.member, seven.member]) {
+        let Security::Sealed { pair, .. } = config.security else { panic!("insecure") };
         assert_eq!(member.key.take(), Some(pair.public()));
     }
     assert_eq!(holm::topology::Topology::parse(ISLANDS), Ok(topology));

@@ -2,7 +2,7 @@
 
 use super::client::{WHOLE_STATE_TIMEOUT, consistency_query};
 use super::input::Input;
-use super::settings::{MemberOverrides, describe_data_dir};
+use super::settings::{self, describe_data_dir};
 use super::topology::is_same_cluster;
 use super::{ClientArgs, Consistency, Failure, print, print_error, retained};
 use crate::client::ClientRequest;
@@ -12,7 +12,7 @@ use clap::Args;
 use holm_raft_core::Index;
 use holm_runtime::Replay;
 use holm_runtime::config::environment::Environment;
-use holm_runtime::config::{Config, Start, Storage};
+use holm_runtime::config::{Config, Storage};
 use holm_runtime::health::fault_tolerance::topology_warnings;
 use holm_runtime::storage::backup::{BackupFile, BackupHeader, BackupVerifier};
 use holm_runtime::storage::contents::Contents;
@@ -353,8 +353,7 @@ fn load_members(args: &RestoreArgs) -> Result<Vec<Config>, Failure> {
     let mut members = Vec::new();
     for (position, path) in args.config.iter().enumerate() {
         let data_dir = args.data_dir.get(position).map(PathBuf::as_path);
-        let (config, _) = MemberOverrides::from_env(data_dir)?.load(path)?;
-        members.push(config.into_config(Start::Join));
+        members.push(settings::load(path, &settings::from_env(data_dir)?)?.member);
     }
     Ok(members)
 }

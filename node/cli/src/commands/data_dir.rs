@@ -21,7 +21,7 @@ pub(super) fn state_directory() -> Option<PathBuf> {
 /// Reads a configuration file without overrides. Its paths are relative to `directory`.
 pub(super) fn read_settings(config_path: &Path, directory: &Path) -> Result<Settings, Failure> {
     let text = file::read(config_path).map_err(Failure::usage)?;
-    let settings = Settings::parse(&text, directory, &<_>::default(), &<_>::default());
+    let settings = Settings::parse(&text, directory, &Overrides::default());
     settings.map_err(|error| Failure::usage(error.in_file(config_path)))
 }
 

@@ -19,7 +19,7 @@ use clap::Args;
 use data::Data;
 use disk::at;
 use holm_runtime::config::setup::{CONFIG, create_private_directory, parent_directory};
-use holm_server::file::{self, Overrides};
+use holm_server::file::{Overrides, ServeConfig};
 use holm_server::serve::{Bootstrap, check};
 use holm_server::terminal::format_warnings;
 use rustix::fs::Mode;
@@ -193,9 +193,9 @@ fn check_member(config: &Path, data_dir: Option<&Path>) -> Result<String, Failur
     let explain = |error: String| format!("the installed member could not start: {error}");
 
     let overrides = Overrides { data_dir: data_dir.map(PathBuf::from), ..Overrides::default() };
-    let loaded = file::load(config, &overrides, &<_>::default());
-    let (config, http) = loaded.map_err(|error| Failure::usage(explain(error.to_string())))?;
+    let loaded = ServeConfig::load(config, &overrides);
+    let config = loaded.map_err(|error| Failure::usage(explain(error.to_string())))?;
 
-    let summary = check(config, Bootstrap::IfEmpty).map_err(|error| explain(error.to_string()))?;
-    Ok(summary + &format_warnings(&http.certificate_warnings()))
+    let summary = check(&config, Bootstrap::IfEmpty).map_err(|error| explain(error.to_string()))?;
+    Ok(summary + &format_warnings(&config.certificate_warnings()))
 }

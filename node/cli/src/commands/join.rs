@@ -2,8 +2,8 @@
 //! an interrupted attempt, running the command again reuses the private key.
 
 use super::data_dir::RETIRED_CONFIG;
-use super::init::{auth_from_env, serve_command};
-use super::settings::{MemberOverrides, describe_data_dir};
+use super::init::serve_command;
+use super::settings::{self, describe_data_dir};
 use super::{Failure, parse_member_address, print};
 use clap::Args;
 use holm_runtime::cluster::topology::{Island, Member, Topology, with_port};
@@ -16,7 +16,7 @@ use holm_runtime::config::{Config, Storage};
 use holm_runtime::handle::fetch_access_rules;
 use holm_runtime::handle::join::{JoinError, JoinTicket, check_admitted_entry, join};
 use holm_runtime::storage::open::system_environment;
-use holm_server::file::{ProxyOverrides, secrets};
+use holm_server::file::{Overrides, ProxyOverrides, secrets};
 use holm_server::setup::{
     ENCRYPTED_LINKS_TOML, ListenAddresses, WITNESS_NOTICE, config_text, create_private_directory,
     toml_string, topology_text, write_new,
@@ -129,10 +129,11 @@ pub(super) async fn run(args: &JoinArgs) -> Result<(), Failure> {
         return Err(format!("{problem}; for a new member, choose another --dir").into());
     }
 
-    let auth = auth_from_env()?;
+    let overrides = settings::from_env(args.data_dir.as_deref())?;
     let (proxy, proxy_login) = args.outbound.load().map_err(Failure::usage)?.unzip();
-    let (storage, storage_line) = choose_storage(args)?;
+    let (storage, storage_line) = choose_storage(args, &overrides)?;
     let security = prepare_credentials(args)?;
+
     let topology = initial_topology(args, &security, proxy.as_ref());
     let requested = topology.members[0].clone();
     let node = args.ticket.node;
@@ -157,7 +158,7 @@ pub(super) async fn run(args: &JoinArgs) -> Result<(), Failure> {
             fetch_access_rules(&mut config, &env, &args.ticket, &args.member, timeout).await;
         rules = result.map_err(|error| fetch_error(node, error))?;
     }
-    let access = AccessSettings::create(rules, &args.dir, &args.http, auth)?;
+    let access = AccessSettings::create(rules, &args.dir, &args.http, overrides.auth)?;
 
     let notice = if is_witness { WITNESS_NOTICE } else { "" };
     let mut text = format!("{notice}{}", render_config(args, &config, &storage_line, &access));
@@ -236,15 +237,14 @@ fn initial_topology(args: &JoinArgs, security: &Security, proxy: Option<&Proxy>)
 }
 
 /// Returns the storage that `holm serve` will use in this environment, and its line of `holm.toml`.
-fn choose_storage(args: &JoinArgs) -> Result<(Storage, String), Failure> {
-    let overrides = MemberOverrides::from_env(args.data_dir.as_deref())?.member;
+fn choose_storage(args: &JoinArgs, overrides: &Overrides) -> Result<(Storage, String), Failure> {
     if args.memory || overrides.storage.is_some() {
         return Ok((Storage::Memory, "storage = \"memory\"".into()));
     }
 
     // The default is relative to `holm.toml`, whereas a given path is relative to the working
     // directory, and must therefore be made absolute.
-    let path = overrides.data_dir.or_else(super::data_dir::state_directory);
+    let path = overrides.data_dir.clone().or_else(super::data_dir::state_directory);
     let path = path.map_or_else(|| Ok("data".into()), std::path::absolute)?;
     let text = path.to_str().ok_or("--data-dir is not UTF-8; choose another directory")?;
     Ok((Storage::Disk(args.dir.join(&path)), format!("data_dir = {}", toml_string(text))))

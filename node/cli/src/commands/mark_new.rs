@@ -1,12 +1,11 @@
 //! `holm mark-new`: lets a member on empty storage take part in forming a new cluster.
 
 use super::data_dir::Overridden;
-use super::settings::MemberOverrides;
-use super::{Failure, print};
+use super::{Failure, print, settings};
 use clap::Args;
 use holm_runtime::config::mark;
 use holm_runtime::config::setup::parent_directory;
-use holm_runtime::config::{Config, Start, Storage};
+use holm_runtime::config::{Config, Storage};
 use holm_runtime::storage::contents::Contents;
 use holm_runtime::storage::mark::knows_of_cluster;
 use std::path::{Path, PathBuf};
@@ -34,9 +33,8 @@ pub(super) struct MarkNewArgs {
 
 /// Runs `holm mark-new`.
 pub(super) fn run(args: &MarkNewArgs) -> Result<(), Failure> {
-    let overrides = MemberOverrides::from_env(args.data_dir.as_deref())?;
-    let (config, _) = overrides.load(&args.config)?;
-    let config = config.into_config(Start::Join);
+    let overrides = settings::from_env(args.data_dir.as_deref())?;
+    let config = settings::load(&args.config, &overrides)?.member;
     let node = config.node;
 
     let data_dir = match &config.storage {

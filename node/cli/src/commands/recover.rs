@@ -1,10 +1,9 @@
 //! `holm recover`: rebuilds a cluster from one surviving member after a permanent loss of quorum.
 
 use super::backup::warn_if_clock_unreliable;
-use super::settings::{MemberOverrides, describe_data_dir};
+use super::settings::{self, describe_data_dir};
 use super::{Failure, print};
 use clap::Args;
-use holm_runtime::config::Start;
 use holm_runtime::storage::open::system_environment;
 use holm_runtime::storage::recover::Recovery;
 use holm_server::file::ProxyOverrides;
@@ -52,11 +51,9 @@ pub(super) struct RecoverArgs {
 /// of quorum. Prints the recovery plan, asks for confirmation unless `--yes` is set, and executes
 /// the plan.
 pub(super) async fn run(args: &RecoverArgs) -> Result<(), Failure> {
-    let mut overrides = MemberOverrides::from_env(args.data_dir.as_deref())?;
-    overrides.http.outbound = args.outbound.clone();
-    let (config, options) = overrides.load(&args.config)?;
-    // `Start::Join` is the start mode that does not bootstrap a cluster.
-    let config = holm_runtime::Config { proxy: options.proxy, ..config.into_config(Start::Join) };
+    let mut overrides = settings::from_env(args.data_dir.as_deref())?;
+    overrides.outbound = args.outbound.clone();
+    let config = settings::load(&args.config, &overrides)?.member;
     print(describe_data_dir(&config).as_bytes())?;
 
     let env = system_environment(&config.storage)?;

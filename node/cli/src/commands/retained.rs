@@ -1,8 +1,6 @@
 //! Finds and opens the data directory for `holm inspect log` and `holm backup --at`.
 
-use super::settings::MemberOverrides;
-use super::{Failure, print_error};
-use holm_runtime::config::Start;
+use super::{Failure, print_error, settings};
 use holm_runtime::storage::replay::RetainedLog;
 use holm_runtime::{ReplayError, Storage};
 use std::io::ErrorKind;
@@ -21,8 +19,7 @@ pub(super) fn open(config: Option<&Path>, data_dir: Option<&Path>) -> Result<Ret
         return open_directory(&data_dir.ok_or_else(|| Failure::usage(problem))?);
     };
 
-    let (config, _) = MemberOverrides::from_env(data_dir)?.load(config)?;
-    let config = config.into_config(Start::Join);
+    let config = settings::load(config, &settings::from_env(data_dir)?)?.member;
     let Storage::Disk(data_dir) = &config.storage else {
         let node = config.node;
         return Err(format!("member {node} keeps its log in memory; use another member").into());

@@ -4,17 +4,17 @@ mod dev;
 
 use super::data_dir::Overridden;
 use super::exit::{EXIT_DISK_FAILED, EXIT_REMOVED};
-use super::{Failure, data_dir, print, with_runtime};
+use super::{Failure, data_dir, print, settings, with_runtime};
 use crate::interrupt;
 use clap::Args;
+use holm_runtime::config::Config;
 use holm_runtime::config::stop::Stop;
-use holm_runtime::config::{Config, Start};
-use holm_server::file::{HttpOverrides, Overrides};
+use holm_server::file::{Overrides, ServeConfig};
 use holm_server::log::Log;
 use holm_server::serve::{Bootstrap, DataDirectories, ServeError, check, serve};
 use holm_server::signals::Control;
 use holm_server::terminal::format_warnings;
-use holm_server::{file, limits, log};
+use holm_server::{limits, log};
 use std::io::{IsTerminal, Read};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -82,8 +82,6 @@ pub(super) struct ServeArgs {
     stop_with_stdin: bool,
     #[command(flatten)]
     overrides: Overrides,
-    #[command(flatten)]
-    http: HttpOverrides,
 }
 
 /// Runs `holm serve`: sets up logging, runs the member, and flushes the log before returning the
@@ -92,17 +90,14 @@ pub(super) fn run(args: &ServeArgs) -> Result<ExitCode, Failure> {
     if args.check
         && let Some(path) = &args.config
     {
-        let overrides = data_dir::with_state_directory(path, &args.overrides);
-        let (config, http_options) =
-            file::load(path, &overrides, &args.http).map_err(Failure::usage)?;
-        let member = config.clone().into_config(Start::Join);
-        let overridden = check_overridden(args, path, &member)?;
+        let config = settings::load(path, &args.overrides)?;
+        let overridden = check_overridden(args, path, &config.member)?;
 
-        let summary = check(config, start_mode(args));
-        print(summary.map_err(|error| to_failure(error, &member))?.as_bytes())?;
+        let summary = check(&config, start_mode(args));
+        print(summary.map_err(|error| to_failure(error, &config.member))?.as_bytes())?;
 
-        let mut warnings = http_options.certificate_warnings();
-        warnings.extend(overridden.warning(member.node));
+        let mut warnings = config.certificate_warnings();
+        warnings.extend(overridden.warning(config.member.node));
         print(format_warnings(&warnings).as_bytes())?;
         return Ok(ExitCode::SUCCESS);
     }
@@ -160,20 +155,20 @@ fn run_member(args: &ServeArgs, log: &Log) -> Result<(), Failure> {
         }
     };
 
-    let load_file = if args.dev { file::load_without_auth } else { file::load };
-    let load = || load_file(&path, &overrides, &args.http);
-    let (config, http_options) = load().map_err(Failure::usage)?;
-    let member = config.clone().into_config(Start::Join);
+    // A reload reads the file in the same way.
+    let load_file = if args.dev { ServeConfig::load_without_auth } else { ServeConfig::load };
+    let load = || load_file(&path, &overrides);
+    let config = load().map_err(Failure::usage)?;
+
+    let member = config.member.clone();
     let overridden = check_overridden(args, &path, &member)?;
     let directories = DataDirectories {
         paths: overridden.data_directories(),
         warning: overridden.warning(member.node),
     };
 
-    let reload = || load().map(|(_, http_options)| http_options);
-
-    with_runtime(http_options.thread_layout, |runtime| {
-        serve(runtime, config, http_options, directories, &reload, start_mode(args), control)
+    with_runtime(config.thread_layout, |runtime| {
+        serve(runtime, config, directories, &load, start_mode(args), control)
             .map_err(|error| to_failure(error, &member))
     })
 }

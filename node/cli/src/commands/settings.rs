@@ -2,39 +2,41 @@
 //! `holm serve`, but must read the same environment variables to find the same files.
 
 use super::Failure;
-use clap::Parser;
-use holm_server::file::{self, HttpOptions, HttpOverrides, Overrides, ServeConfig};
+use clap::error::ContextKind;
+use clap::{Args, Command, FromArgMatches};
+use holm_server::file::{Overrides, ServeConfig};
 use std::path::Path;
 
-/// The overrides of a member's configuration file.
-#[derive(Parser)]
-pub(super) struct MemberOverrides {
-    #[command(flatten)]
-    pub(super) member: Overrides,
-    #[command(flatten)]
-    pub(super) http: HttpOverrides,
+/// Reads the environment variables of `holm serve`. `data_dir` is a flag, which takes precedence.
+pub(super) fn from_env(data_dir: Option<&Path>) -> Result<Overrides, Failure> {
+    let matches = Overrides::augment_args(Command::new("holm")).try_get_matches_from(["holm"]);
+    let overrides = matches.and_then(|matches| Overrides::from_arg_matches(&matches));
+    let mut overrides = overrides.map_err(|error| invalid_variable(&error))?;
+
+    if let Some(path) = data_dir {
+        overrides.data_dir = Some(path.into());
+        overrides.storage = None;
+    }
+    Ok(overrides)
 }
 
-impl MemberOverrides {
-    /// Reads the environment variables. `data_dir` is a flag, which takes precedence.
-    pub(super) fn from_env(data_dir: Option<&Path>) -> Result<Self, Failure> {
-        let mut overrides = Self::try_parse_from(["holm"]).map_err(|error| {
-            let error = error.to_string();
-            let problem = error.lines().next().unwrap_or_default().trim_start_matches("error: ");
-            Failure::usage(format!("{problem}; correct the HOLM_ variable of that name"))
-        })?;
+/// Converts an error that names a flag, such as `--data-dir <DIR>`, although its variable is wrong.
+fn invalid_variable(error: &clap::Error) -> Failure {
+    let text = error.to_string();
+    let problem = text.lines().next().unwrap_or_default().trim_start_matches("error: ");
 
-        if let Some(path) = data_dir {
-            overrides.member.data_dir = Some(path.into());
-            overrides.member.storage = None;
-        }
-        Ok(overrides)
-    }
+    let Some(usage) = error.get(ContextKind::InvalidArg).map(ToString::to_string) else {
+        return Failure::usage(format!("{problem}; correct the HOLM_ variables"));
+    };
+    let flag = usage.trim_start_matches('-').split(' ').next().unwrap_or_default();
+    let name = flag.replace('-', "_").to_uppercase();
+    Failure::usage(format!("{problem}; correct or unset HOLM_{name}"))
+}
 
-    pub(super) fn load(&self, config: &Path) -> Result<(ServeConfig, HttpOptions), Failure> {
-        let member = super::data_dir::with_state_directory(config, &self.member);
-        file::load(config, &member, &self.http).map_err(Failure::usage)
-    }
+/// Loads the configuration file at `path` as `holm serve` does.
+pub(super) fn load(path: &Path, overrides: &Overrides) -> Result<ServeConfig, Failure> {
+    let overrides = super::data_dir::with_state_directory(path, overrides);
+    ServeConfig::load(path, &overrides).map_err(Failure::usage)
 }
 
 /// Returns a line that names a member's data directory, if it has one.

@@ -13,7 +13,7 @@ pub(crate) struct CustomResources {
     pub(crate) disk: Option<Arc<dyn Disk>>,
 }
 
-// `JoinOptions` was released with these traits, and only passes the resources on.
+// `JoinOptions` only passes the resources on, so a panic can't leave them half-changed.
 impl UnwindSafe for CustomResources {}
 impl RefUnwindSafe for CustomResources {}
 

@@ -1,52 +1,57 @@
-//! The definitions of all settings of `holm.toml`: [`Settings`]. The library and `holm serve` share
-//! them, and the latter adds flags and environment variables.
+//! The table of all settings of `holm.toml`. One row defines a setting's key, flag, variable,
+//! bounds, and field of [`Config`]. The library and `holm serve` share the table, and only the
+//! latter reads flags and variables.
 
 mod member;
+mod parse;
 mod proxy;
 mod values;
 
-pub use member::{count_ticks, missing_setting, with_default_port};
+pub use member::{missing_setting, with_default_port};
 pub use values::{FileToken, Memory, Off, ThreadLayout, TokenRole};
 
 use crate::cluster::topology::{FileError, Island, Link, Member};
 use crate::config::{Config, VerifyLog, units};
+use member::{to_priority, to_ticks};
 use serde::Deserialize;
 use std::fmt::Display;
 use std::ops::RangeInclusive;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
+use std::time::Duration;
 
-/// The bounds of `http_connections_max` and `http_connections_per_address_max`, in connections.
+/// The bounds of `http_connections_max` and `http_connections_per_address_max`.
 pub const CONNECTIONS: RangeInclusive<usize> = 1..=65_536;
-/// The bounds of `http_requests_per_second`, in requests.
-pub const REQUESTS_PER_SECOND: RangeInclusive<u32> = 1..=1_000_000;
-/// The bounds of `http_header_timeout_ms` and `http_body_timeout_ms`, in milliseconds.
-pub const TIMEOUT_MS: RangeInclusive<u64> = 100..=600_000;
-/// The bounds of `store_bytes_max`, in bytes (1 KiB to 1 PiB).
-const STORE_BYTES: RangeInclusive<u64> = 1 << 10..=1 << 50;
+/// The bounds of the HTTP timeouts, in milliseconds.
+const HTTP_TIMEOUT_MS: RangeInclusive<u64> = 100..=600_000;
+/// The bounds of `election_timeout_ms`.
+const ELECTION_TIMEOUT_MS: RangeInclusive<u64> = 10..=600_000;
 
-/// Generates [`Settings`] and the clap flag structs from one table. The table has a struct for each
-/// group of flags, followed by the keys that exist only in the file. Each row has this form:
+/// Generates [`Settings`] and the structs of flags from one table. Each row has this form:
 ///
 /// ```text
 /// /// Help text of the flag
 /// #[arg(further clap options)]
 /// #[serde(further serde options)]
-/// name: Type = default in bounds, pub BOUNDS;
+/// name: Option<Type>, in BOUNDS => field via function;
 /// ```
 ///
-/// The TOML key is `name`, the flag is `--name` and the variable is `HOLM_NAME`. Numeric settings
-/// have a default and bounds. `BOUNDS`, if present, names a public constant for the bounds.
+/// The TOML key is `name`, the flag is `--name` and the variable is `HOLM_NAME`. Each number has
+/// bounds. `=> field` stores the value in that field of [`Config`], and `via function` converts it
+/// first. A setting that is absent keeps the default of [`Config::new`].
+///
+/// A row without a field belongs to the server, or is combined with others in
+/// [`Settings::to_config`].
 macro_rules! settings {
     (
         $(
             $(#[doc = $about:literal])+
-            $visibility:vis struct $Flags:ident {
+            pub struct $Flags:ident {
                 $(
                     $(#[doc = $help:literal])+
                     $(#[arg($($arg:tt)*)])?
                     $(#[serde($($serde:tt)*)])?
-                    $name:ident: $type:ty
-                    $(= $default:literal in $bounds:expr $(, pub $BOUNDS:ident)?)?;
+                    $name:ident: $type:ty $(, in $bounds:expr)?
+                    $(=> $field:ident $(via $convert:path)?)?;
                 )*
                 $(flatten $group:ident: $Group:ident;)?
             }
@@ -64,10 +69,19 @@ macro_rules! settings {
         }
 
         impl Settings {
-            /// Checks that each numeric setting is within its bounds.
+            /// Checks that each number is within its bounds.
             fn check_bounds(&self) -> Result<(), FileError> {
                 $($($(check_range(stringify!($name), self.$name, &$bounds)?;)?)*)*
                 Ok(())
+            }
+
+            /// Stores each given setting in the field that its row names.
+            fn set_fields(&self, config: &mut Config) {
+                $($($(if let Some(value) = &self.$name {
+                    let value = Clone::clone(value);
+                    $(let value = $convert(value);)?
+                    config.$field = value;
+                })?)*)*
             }
         }
 
@@ -76,36 +90,34 @@ macro_rules! settings {
         /// The other settings.
         pub const FILE_ONLY: &[&str] = &[$(stringify!($key),)*];
 
-        /// Returns the name, default and bounds of each numeric setting.
+        /// Returns the name and the bounds of each number.
         #[cfg(feature = "testing")]
-        pub fn numbers() -> Vec<(&'static str, String, String)> {
+        pub fn numbers() -> Vec<(&'static str, RangeInclusive<u64>)> {
             // The first argument only determines the type of the bounds.
-            fn text_of<T: std::fmt::Debug>(_: &Option<T>, bounds: RangeInclusive<T>) -> String {
-                format!("{bounds:?}")
+            fn widen<T: TryInto<u64>>(_: Option<T>, of: RangeInclusive<T>) -> RangeInclusive<u64> {
+                let (low, high) = of.into_inner();
+                low.try_into().unwrap_or(0)..=high.try_into().unwrap_or(u64::MAX)
             }
-            vec![$($($((
-                stringify!($name),
-                $default.to_string(),
-                text_of(&<$type>::default(), $bounds),
-            ),)?)*)*]
+            vec![$($($((stringify!($name), widen(<$type>::default(), $bounds)),)?)*)*]
         }
 
         $(
             $(#[doc = $about])+
-            #[derive(Clone, Debug, Default)]
+            // Not `Debug`, because a proxy's URL may contain a password.
+            #[derive(Clone, Default)]
             #[cfg_attr(feature = "clap", derive(clap::Args))]
-            $visibility struct $Flags {
+            pub struct $Flags {
                 $(
                     $(#[doc = $help])+
                     #[cfg_attr(feature = "clap", arg(
                         long, env = env_var_name(stringify!($name)), $($($arg)*)?
                     ))]
-                    $visibility $name: $type,
+                    pub $name: $type,
                 )*
                 $(
-                    /// The HTTP settings
+                    /// The flags that other commands share
                     #[cfg_attr(feature = "clap", command(flatten))]
-                    $visibility $group: $Group,
+                    pub $group: $Group,
                 )?
             }
 
@@ -118,11 +130,6 @@ macro_rules! settings {
                     $(self.$group.override_in(settings);)?
                 }
             }
-
-            $($($(
-                #[doc = concat!("The bounds of `", stringify!($name), "`.")]
-                pub const $BOUNDS: RangeInclusive<u64> = $bounds;
-            )?)?)*
         )*
     };
 }
@@ -131,6 +138,7 @@ settings! {
     /// The flags and environment variables that override the configuration file. A flag takes
     /// precedence over its variable.
     pub struct Overrides {
+        // The member
         /// Cluster name
         #[arg(value_name = "NAME")]
         cluster: Option<String>;
@@ -163,54 +171,64 @@ settings! {
         /// Election timeout, in milliseconds
         #[arg(value_name = "MS", value_parser = units::parse_ms)]
         #[serde(deserialize_with = "units::deserialize_ms")]
-        election_timeout_ms: Option<u64> = 150 in 10..=600_000, pub ELECTION_TIMEOUT_MS;
+        election_timeout_ms: Option<u64>, in ELECTION_TIMEOUT_MS;
         /// Heartbeat interval, in milliseconds
         #[arg(value_name = "MS", value_parser = units::parse_ms)]
         #[serde(deserialize_with = "units::deserialize_ms")]
-        heartbeat_ms: Option<u64> = 30 in 1..=300_000, pub HEARTBEAT_MS;
+        heartbeat_ms: Option<u64>, in 1..=300_000 => heartbeat_ticks via to_ticks;
+        /// Priority as leader, 0 to 100; the healthy voter with the highest one leads
+        #[arg(value_name = "N")]
+        priority: Option<u64>, in 0..=Config::PRIORITY_MAX as u64 => priority via to_priority;
+        /// Whether timeouts and windows follow the measured links [default: true]
+        #[arg(value_name = "true|false", hide_possible_values = true)]
+        adaptive_timeouts: Option<bool> => adaptive_timeouts;
         /// Default request timeout, in milliseconds
         #[arg(value_name = "MS", value_parser = units::parse_ms)]
         #[serde(deserialize_with = "units::deserialize_ms")]
-        request_timeout_ms: Option<u64> = 5_000 in 1..=60_000, pub REQUEST_TIMEOUT_MS;
+        request_timeout_ms: Option<u64>, in 1..=60_000
+            => request_timeout via Duration::from_millis;
         /// Retention of idempotency keys, in seconds
         #[arg(value_name = "S", value_parser = units::parse_s)]
         #[serde(deserialize_with = "units::deserialize_s")]
-        idempotency_retention_s: Option<u64> = 600 in 1..=2_592_000, pub IDEMPOTENCY_RETENTION_S;
+        idempotency_retention_s: Option<u64>, in 1..=2_592_000
+            => idempotency_retention via Duration::from_secs;
         /// Take a snapshot and compact the log after this many entries
         #[arg(value_name = "N")]
-        snapshot_entries: Option<u64> = 50_000 in 1..=1_000_000_000, pub SNAPSHOT_ENTRIES;
+        snapshot_entries: Option<u64>, in 1..=1_000_000_000 => snapshot_entries;
         /// Take a snapshot after this many bytes of entries, if reached first
         #[arg(value_name = "BYTES", value_parser = units::parse_size)]
         #[serde(deserialize_with = "units::deserialize_size")]
-        snapshot_log_bytes: Option<u64> = 67_108_864 in 4_096..=1 << 40, pub SNAPSHOT_LOG_BYTES;
+        snapshot_log_bytes: Option<u64>, in 4_096..=1 << 40 => snapshot_log_bytes;
         /// Rate limit for sending snapshots, per member [default: no limit]
         #[arg(value_name = "BYTES", value_parser = units::parse_size)]
         #[serde(deserialize_with = "units::deserialize_size")]
-        snapshot_bytes_per_second: Option<u64> = "no limit" in Config::BYTES_PER_SECOND;
+        snapshot_bytes_per_second: Option<u64>, in Config::BYTES_PER_SECOND
+            => snapshot_bytes_per_second via Some;
         /// Rate limit for relaying, per pair of other members
         #[arg(value_name = "BYTES", value_parser = units::parse_size)]
         #[serde(deserialize_with = "units::deserialize_size")]
-        relay_bytes_per_second: Option<u64> = 16_777_216 in Config::BYTES_PER_SECOND;
+        relay_bytes_per_second: Option<u64>, in Config::BYTES_PER_SECOND => relay_bytes_per_second;
         /// Size of the relay queue, per pair of other members
         #[arg(value_name = "BYTES", value_parser = units::parse_buffer_size)]
         #[serde(deserialize_with = "units::deserialize_buffer_size")]
-        relay_queue_bytes: Option<usize> = 4_194_304 in Config::RELAY_QUEUE_BYTES;
+        relay_queue_bytes: Option<usize>, in Config::RELAY_QUEUE_BYTES => relay_queue_bytes_max;
         /// Maximum frame size on peer links; a sender uses the smallest value on the path
         #[arg(value_name = "BYTES", value_parser = units::parse_buffer_size)]
         #[serde(deserialize_with = "units::deserialize_buffer_size")]
-        frame_bytes_max: Option<usize> = 131_072 in Config::FRAME_BYTES;
+        frame_bytes_max: Option<usize>, in Config::FRAME_BYTES => frame_bytes_max;
         /// Size of a log segment
         #[arg(value_name = "BYTES", value_parser = units::parse_size)]
         #[serde(deserialize_with = "units::deserialize_size")]
-        segment_bytes: Option<u64> = 67_108_864 in 8 << 20..=1 << 30, pub SEGMENT_BYTES;
+        segment_bytes: Option<u64>, in 8 << 20..=1 << 30 => segment_bytes;
         /// Verify the whole log at startup, or only its tail
         #[arg(value_name = "all|tail", hide_possible_values = true)]
-        verify_log: Option<VerifyLog>;
-        flatten serving: ServingOverrides;
-    }
+        verify_log: Option<VerifyLog> => verify_log;
+        /// Size limit of the store, such as 2GiB [default: derived from the available memory]
+        #[arg(value_name = "BYTES", value_parser = units::parse_size)]
+        #[serde(deserialize_with = "units::deserialize_size")]
+        store_bytes_max: Option<u64>, in 1 << 10..=1 << 50;
 
-    /// The flags and environment variables of the HTTP API.
-    pub struct ServingOverrides {
+        // The HTTP API
         /// TLS certificate chain for HTTP (PEM)
         #[arg(value_name = "FILE")]
         tls_cert: Option<PathBuf>;
@@ -225,46 +243,31 @@ settings! {
         auth: Option<Off>;
         /// Maximum concurrent HTTP connections
         #[arg(value_name = "N")]
-        http_connections_max: Option<usize> = 1_024 in CONNECTIONS;
+        http_connections_max: Option<usize>, in CONNECTIONS;
         /// Maximum concurrent HTTP connections per client address
         #[arg(value_name = "N")]
-        http_connections_per_address_max: Option<usize> = 768 in CONNECTIONS;
+        http_connections_per_address_max: Option<usize>, in CONNECTIONS;
         /// Maximum HTTP requests per second per client address
         #[arg(value_name = "N")]
-        http_requests_per_second: Option<u32> = 10_000 in REQUESTS_PER_SECOND;
+        http_requests_per_second: Option<u32>, in 1..=1_000_000;
         /// Timeout for the request line and headers, in milliseconds
         #[arg(value_name = "MS", value_parser = units::parse_ms)]
         #[serde(deserialize_with = "units::deserialize_ms")]
-        http_header_timeout_ms: Option<u64> = 10_000 in TIMEOUT_MS;
+        http_header_timeout_ms: Option<u64>, in HTTP_TIMEOUT_MS;
         /// Timeout for the request body, in milliseconds
         #[arg(value_name = "MS", value_parser = units::parse_ms)]
         #[serde(deserialize_with = "units::deserialize_ms")]
-        http_body_timeout_ms: Option<u64> = 30_000 in TIMEOUT_MS;
+        http_body_timeout_ms: Option<u64>, in HTTP_TIMEOUT_MS;
+        /// Timeout for idle HTTP connections, in milliseconds
+        #[arg(value_name = "MS", value_parser = units::parse_ms)]
+        #[serde(deserialize_with = "units::deserialize_ms")]
+        http_idle_timeout_ms: Option<u64>, in HTTP_TIMEOUT_MS;
         /// Give each member the host name app-ID.DOMAIN, and route requests by host
         #[arg(value_name = "DOMAIN")]
         hosts_domain: Option<String>;
         /// Redirect a request for a key to the owner's host instead of forwarding it
         #[arg(value_name = "SCHEME[:PORT]")]
         hosts_redirect: Option<String>;
-    }
-
-    /// Flags added after the first release. They can't be in the structs above, which released
-    /// programs construct field by field.
-    pub struct HttpOverrides {
-        /// Size limit of the store, such as 2GiB [default: derived from the available memory]
-        #[arg(value_name = "BYTES", value_parser = units::parse_size)]
-        #[serde(deserialize_with = "units::deserialize_size")]
-        store_bytes_max: Option<u64>;
-        /// Priority as leader, 0 to 100; the healthy voter with the highest one leads
-        #[arg(value_name = "N")]
-        priority: Option<u64> = 50 in 0..=100;
-        /// Whether timeouts and windows follow the measured links [default: true]
-        #[arg(value_name = "true|false", hide_possible_values = true)]
-        adaptive_timeouts: Option<bool>;
-        /// Timeout for idle HTTP connections, in milliseconds
-        #[arg(value_name = "MS", value_parser = units::parse_ms)]
-        #[serde(deserialize_with = "units::deserialize_ms")]
-        http_idle_timeout_ms: Option<u64> = 75_000 in TIMEOUT_MS;
         /// Whether HTTP shares the member's thread; auto shares it on one or two cores
         #[arg(value_name = "auto|shared|separate", hide_possible_values = true)]
         thread_layout: Option<ThreadLayout>;
@@ -296,69 +299,6 @@ settings! {
     }
 }
 
-impl Settings {
-    /// Parses the configuration file's `text`, applies the overrides and checks the bounds. Paths
-    /// in the file are relative to `directory`, and paths in overrides are relative to the working
-    /// directory.
-    pub fn parse(
-        text: &str,
-        directory: &Path,
-        overrides: &Overrides,
-        http: &HttpOverrides,
-    ) -> Result<Self, FileError> {
-        let mut settings: Self =
-            toml::from_str(text).map_err(|error| syntax_error(text, &error))?;
-
-        if settings.storage.is_some() && settings.data_dir.is_some() {
-            let problem = "contradicts storage = \"memory\", which keeps nothing on disk";
-            return Err(FileError::new("data_dir", problem, "remove one of the two"));
-        }
-        if overrides.storage.is_some() && overrides.data_dir.is_some() {
-            let problem = "HOLM_DATA_DIR and HOLM_STORAGE contradict each other";
-            return Err(FileError::new("data_dir", problem, "unset one of the two"));
-        }
-
-        settings.resolve_paths(directory);
-
-        // An override also replaces the keys of the file that would contradict it.
-        if overrides.storage.is_some() || overrides.data_dir.is_some() {
-            settings.storage = None;
-            settings.data_dir = None;
-        }
-        if overrides.topology.is_some() {
-            settings.islands.clear();
-            settings.members.clear();
-            settings.links.clear();
-        }
-        overrides.override_in(&mut settings);
-        http.override_in(&mut settings);
-
-        settings.check_bounds()?;
-        check_range("store_bytes_max", settings.store_bytes_max, &STORE_BYTES)?;
-        Ok(settings)
-    }
-
-    /// Makes the relative paths of the configuration file relative to the file's `directory`.
-    fn resolve_paths(&mut self, directory: &Path) {
-        // Leave an empty `data_dir` empty, so that it is reported as an error instead of resolving
-        // to the file's directory.
-        let data_dir = self.data_dir.iter_mut().filter(|path| !path.as_os_str().is_empty());
-        let files = [
-            &mut self.topology,
-            &mut self.secrets,
-            &mut self.key,
-            &mut self.tls_cert,
-            &mut self.tls_key,
-            &mut self.tls_client_ca,
-            &mut self.proxy_credentials,
-        ];
-
-        for path in data_dir.chain(files.into_iter().flatten()) {
-            *path = directory.join(&path);
-        }
-    }
-}
-
 /// Returns the name of a setting's environment variable. The string is leaked, because clap needs a
 /// `'static` name.
 fn env_var_name(name: &str) -> &'static str {
@@ -379,19 +319,4 @@ fn check_range<T: PartialOrd + Display>(
         }
         _ => Ok(()),
     }
-}
-
-/// Converts an error of the parser. A generated file ends with `[[tokens]]`, so a setting that is
-/// appended to it becomes an unknown field of the last token, and gets a hint.
-fn syntax_error(text: &str, error: &toml::de::Error) -> FileError {
-    let error = FileError::toml(text, error);
-
-    let earlier_lines = text.lines().take(error.line.unwrap_or(0).saturating_sub(1));
-    let table = earlier_lines.map(str::trim).filter(|line| line.starts_with('[')).last();
-    let is_in_token = table.is_some_and(|header| header.starts_with("[[tokens]]"));
-    let is_setting = FLAGS.iter().chain(FILE_ONLY).any(|name| *name == error.key);
-    if is_in_token && is_setting {
-        return FileError { hint: "move it above the first [[tokens]]".into(), ..error };
-    }
-    error
 }

@@ -75,7 +75,7 @@ impl Admin {
 
         let load = || {
             let directory = self.directory.as_ref()?;
-            Some(Settings::load(directory, |settings| self.read_again(settings)))
+            Some(Settings::load_dir(directory, |settings| self.read_again(settings)))
         };
         let result = tokio::select! {
             result = self.supervise(node, &control, drain_timeout, serving, load) => result,

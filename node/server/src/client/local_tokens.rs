@@ -80,7 +80,7 @@ fn read_member(path: &Path, owner: Owner) -> Option<LocalToken> {
     let directory = TrustedDirectory::open(path, owner)?;
     let token = parse_token(&directory.read(ADMIN_TOKEN)?).ok()?;
     let config = directory.read(CONFIG)?;
-    let settings = Settings::parse(&config, path, &<_>::default(), &<_>::default()).ok()?;
+    let settings = Settings::parse(&config, path, &<_>::default()).ok()?;
 
     let endpoint = Endpoint::parse(settings.http.as_deref().unwrap_or(DEFAULT_ENDPOINT)).ok()?;
     let is_local = endpoint.is_loopback() && settings.tls_cert.is_none();

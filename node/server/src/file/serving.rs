@@ -1,72 +1,37 @@
-//! The settings of the HTTP API: authentication, TLS, limits, and routing by host name.
-//!
-//! Most of these settings are in [`Serving`]. Newer settings are in [`HttpOptions`], because a new
-//! field in the public `Serving` would break programs that construct it with a struct literal.
+//! Validates the settings of the HTTP API: authentication, TLS, limits, and routing by host name.
 
-use super::ServeConfig;
-use crate::admin::Admin;
-use crate::http::{Guarded, WebOrigin};
+use crate::http::WebOrigin;
 use crate::limits::Limits;
-use crate::member_thread::ThreadLayout;
 use crate::routing::{Hosts, Options, Redirect};
-use crate::tls::{self, WithCertificates, expiry};
+use crate::tls::{self, WithCertificates};
 use crate::web::access::{Grant, InvalidGrant, TokenEntry, TokenHash, Tokens};
 use holm_runtime::cluster::topology::FileError;
 use holm_runtime::config::settings::{FileToken, Off, Settings};
 use holm_runtime::config::setup::is_loopback;
 use holm_runtime::courier::CHUNK_BYTES_MAX;
-use holm_runtime::health::certificate::CertificateStatus;
-use holm_runtime::store::Store;
-use holm_runtime::{Config, Node, NodeBuilder};
-use holm_transport::Proxy;
 use rustls::ServerConfig;
 use std::collections::BTreeSet;
-use std::sync::Arc;
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
-/// The authentication, TLS, limit and routing settings of a member's HTTP API.
-#[derive(Clone, Debug, Default)]
-pub struct Serving {
-    /// The accepted access tokens. If there are none, requests need no token.
-    pub tokens: Tokens,
-    /// The TLS configuration, or `None` for plain HTTP.
-    pub tls: Option<Arc<ServerConfig>>,
-    /// Whether clients must present a certificate.
-    pub guarded: Guarded,
-    /// Limits on connections and requests.
-    pub limits: Limits,
-    /// The options for routing requests between members, if `hosts_domain` is set.
-    pub points: Option<Options>,
-}
-
-/// Validates the HTTP settings for the listen address `http`, and loads the certificate and key
-/// files.
-pub(crate) fn read_serving(
-    settings: &Settings,
-    http: &str,
-) -> Result<WithCertificates<Serving>, FileError> {
+/// Returns the tokens, unless the settings would leave an API on the address `http` unprotected.
+pub(crate) fn tokens(settings: &Settings, http: &str) -> Result<Tokens, FileError> {
     let tokens = parse_tokens(&settings.tokens)?;
-    origins(settings)?;
     check_access(settings, &tokens)?;
     check_encryption(settings, &tokens, http)?;
+    Ok(tokens)
+}
 
-    let ca = &settings.tls_client_ca;
-    let (tls, certificates) = match (&settings.tls_cert, &settings.tls_key) {
-        (Some(cert), Some(key)) => {
-            let loaded = tls::server_config(cert, key, ca.as_deref())?;
-            (Some(Arc::new(loaded.config)), loaded.certificates)
-        }
-        (None, None) if ca.is_none() => (None, Vec::new()),
-        (None, _) => return Err(missing_tls_file("tls_cert")),
-        (Some(_), None) => return Err(missing_tls_file("tls_key")),
-    };
-
-    // `guarded` records whether clients must present a certificate.
-    let guarded = if ca.is_some() { Guarded::ByCertificates } else { Guarded::No };
-    // `points` holds the options for routing requests between members.
-    let config =
-        Serving { tokens, tls, guarded, limits: limits(settings), points: routing(settings)? };
-    Ok(WithCertificates { config, certificates })
+/// Loads the certificate and key files. Returns `None` for plain HTTP.
+pub(crate) fn tls_config(
+    settings: &Settings,
+) -> Result<Option<WithCertificates<ServerConfig>>, FileError> {
+    let ca = settings.tls_client_ca.as_deref();
+    match (&settings.tls_cert, &settings.tls_key) {
+        (Some(cert), Some(key)) => tls::server_config(cert, key, ca).map(Some),
+        (None, None) if ca.is_none() => Ok(None),
+        (None, _) => Err(missing_tls_file("tls_cert")),
+        (Some(_), None) => Err(missing_tls_file("tls_key")),
+    }
 }
 
 /// Rejects a configuration without tokens or client certificates, unless `auth = "off"` is set.
@@ -137,7 +102,7 @@ pub(crate) fn origins(settings: &Settings) -> Result<Vec<WebOrigin>, FileError> 
 }
 
 /// Returns the HTTP limits, with defaults for those that are not set.
-fn limits(settings: &Settings) -> Limits {
+pub(crate) fn limits(settings: &Settings) -> Limits {
     let default = Limits::default();
     let timeout = |ms: Option<u64>, default| ms.map_or(default, Duration::from_millis);
     Limits {
@@ -183,7 +148,7 @@ fn missing_tls_file(key: &str) -> FileError {
 
 /// Returns the options for routing requests between members, or `None` if `hosts_domain` is not
 /// set.
-pub(super) fn routing(settings: &Settings) -> Result<Option<Options>, FileError> {
+pub(crate) fn routing(settings: &Settings) -> Result<Option<Options>, FileError> {
     let Some(domain) = &settings.hosts_domain else {
         return match settings.hosts_redirect {
             None => Ok(None),
@@ -230,62 +195,12 @@ fn parse_redirect(text: &str) -> Result<Redirect, FileError> {
     }
 }
 
-/// The newer options of the HTTP server and of the member.
-#[derive(Debug)]
-pub struct HttpOptions {
-    priority: Option<u8>,
-    adaptive_timeouts: bool,
-    pub(crate) admin: Admin,
-    /// Whether the member and the HTTP server share a thread.
-    pub thread_layout: ThreadLayout,
-    pub(crate) store_bytes_max: Option<u64>,
-    /// The proxy for outbound connections to other members.
-    pub proxy: Option<Proxy>,
-}
-
-impl HttpOptions {
-    pub(super) fn from_settings(
-        settings: &Settings,
-        config: &ServeConfig,
-        certificates: Vec<CertificateStatus>,
-    ) -> Result<Self, FileError> {
-        let ServeConfig { http, serving, topology, .. } = config;
-        let serving = WithCertificates { config: serving.clone(), certificates };
-        Ok(Self {
-            admin: Admin::new(settings, http.clone(), serving, Some(topology))?,
-            // `Settings::parse` has checked the bounds.
-            priority: settings.priority.and_then(|priority| priority.try_into().ok()),
-            adaptive_timeouts: settings.adaptive_timeouts.unwrap_or(true),
-            thread_layout: settings.thread_layout.unwrap_or_default(),
-            store_bytes_max: settings.store_bytes_max,
-            proxy: settings.read_proxy()?,
-        })
-    }
-
-    /// Returns a warning for each certificate that expires soon or is invalid.
-    pub fn certificate_warnings(&self) -> Vec<String> {
-        expiry::warnings(&self.admin.certificates.borrow(), SystemTime::now())
-    }
-
-    /// Returns a builder for the member, with the options for which `Config` has no fields.
-    pub(crate) fn node_builder(&self, config: Config) -> NodeBuilder<Store> {
-        let mut builder = Node::builder(config).adaptive_timeouts(self.adaptive_timeouts);
-        if let Some(proxy) = &self.proxy {
-            builder = builder.proxy(proxy.clone());
-        }
-        if let Some(priority) = self.priority {
-            builder = builder.priority(priority);
-        }
-        builder
-    }
-}
-
 /// The part of the fuzz target `server_inputs` for the configuration file. Opens none of the files
 /// that the settings name. Checks that the line endings don't affect the verdict.
 #[cfg(any(test, feature = "fuzzing"))]
 pub(crate) fn fuzz_settings(text: &str) -> bool {
     let is_valid = |text: &str| {
-        let settings = Settings::parse(text, "".as_ref(), &<_>::default(), &<_>::default());
+        let settings = Settings::parse(text, "".as_ref(), &<_>::default());
         let Ok(settings) = settings else { return false };
 
         // Unlike `&&`, `&` runs every parser.

@@ -4,9 +4,9 @@
 
 use super::{Bootstrap, ServeError};
 use crate::file::ServeConfig;
-use crate::http::Guarded;
 use holm_runtime::config::environment::Environment;
-use holm_runtime::config::{self, Config, VerifyLog};
+use holm_runtime::config::security::Security;
+use holm_runtime::config::{Config, Start, Storage, VerifyLog};
 use holm_runtime::storage::open::{self, OpenError, StorageReport};
 use holm_runtime::store::Store;
 use holm_transport::listen;
@@ -22,20 +22,22 @@ const ATTEMPTS: usize = 3;
 
 /// Checks that a member with this configuration can start, and returns a one-line summary of its
 /// data directory.
-pub fn check(config: ServeConfig, bootstrap: Bootstrap) -> Result<String, ServeError> {
-    let node = config.node;
-    let cluster = config.cluster.clone();
-    let listener_warnings = check_listeners(&config);
+pub fn check(config: &ServeConfig, bootstrap: Bootstrap) -> Result<String, ServeError> {
+    let Config { node, cluster, .. } = &config.member;
+    let listener_warnings = check_listeners(config);
 
     // Always verify the whole log. A real start may verify only the tail, but the member would then
     // stop later, when it reads the corrupt part.
-    let config = Config { verify_log: VerifyLog::All, ..config.into_config(bootstrap.start()) };
+    let mut config = Config { verify_log: VerifyLog::All, ..config.member.clone() };
+    if bootstrap == Bootstrap::Always {
+        config.start = Start::Bootstrap;
+    }
 
     // Start from an empty in-memory disk, which stands in for a data directory that does not exist.
     let mut env = Environment::in_memory();
     let log_summary = match &config.storage {
-        config::Storage::Memory => "it uses in-memory storage".to_owned(),
-        config::Storage::Disk(path) => {
+        Storage::Memory => "it uses in-memory storage".to_owned(),
+        Storage::Disk(path) => {
             if path.exists() {
                 // Open the files for writing too, because a real start needs write permission.
                 env.disk =
@@ -52,8 +54,8 @@ pub fn check(config: ServeConfig, bootstrap: Bootstrap) -> Result<String, ServeE
     // `report.last` is the index of the last log entry, or `None` if there is no log.
     let log_summary = match (report.last, &config.storage) {
         (Some(last), _) => format!("{log_summary}, up to entry {last}"),
-        (None, config::Storage::Memory) => log_summary,
-        (None, config::Storage::Disk(path)) => format!("it has no log yet in {}", path.display()),
+        (None, Storage::Memory) => log_summary,
+        (None, Storage::Disk(path)) => format!("it has no log yet in {}", path.display()),
     };
     let file_summary = match report.corrupt_snapshots.join(", ") {
         none if none.is_empty() => "its files are intact".to_owned(),
@@ -72,11 +74,11 @@ pub fn check(config: ServeConfig, bootstrap: Bootstrap) -> Result<String, ServeE
 
 /// Returns a warning for each listener whose host name would keep other machines out.
 fn check_listeners(config: &ServeConfig) -> Vec<String> {
-    let advertised = config.topology.member(config.node).and_then(|own| own.address.as_deref());
-    let has_http_auth = !config.serving.tokens.is_empty() || config.serving.guarded != Guarded::No;
+    let advertised = config.admin.peer_address.as_deref();
+    let is_encrypted = matches!(config.member.security, Security::Sealed { .. });
     let listeners = [
-        ("listen", config.listen.as_ref(), config.secrets.is_some()),
-        ("http", Some(&config.http), has_http_auth),
+        ("listen", config.listen(), is_encrypted),
+        ("http", Some(config.http()), !config.admin.is_auth_off),
     ];
 
     let mut warnings = Vec::new();

@@ -115,7 +115,7 @@ fn released_http_api_is_still_supported() {
 fn released_config_file_still_loads() {
     for release in RELEASES {
         let path = release.golden("every-setting.toml");
-        let config = ServeConfig::load(&path, &Overrides::default()).unwrap();
-        assert_eq!((config.cluster.as_str(), config.snapshot_entries), ("kept", Some(60_000)));
+        let config = ServeConfig::load(&path, &Overrides::default()).unwrap().member;
+        assert_eq!((config.cluster.as_str(), config.snapshot_entries), ("kept", 60_000));
     }
 }

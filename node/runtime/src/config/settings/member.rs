@@ -4,11 +4,10 @@ use super::{ELECTION_TIMEOUT_MS, Memory, Settings, env_var_name};
 use crate::cluster::topology::{FileError, MEMBER_PORT, Topology, with_port};
 use crate::config::secrets::load_security;
 use crate::config::security::Security;
-use crate::config::setup::CONFIG;
 use crate::config::text::read;
+use crate::config::time::millis;
 use crate::config::{Config, Listen, Storage};
 use std::path::Path;
-use std::time::Duration;
 
 /// The longest heartbeat interval that is a tick shorter than the default election timeout.
 const SHORT_HEARTBEAT_MS_MAX: u64 = 140;
@@ -24,78 +23,35 @@ impl Config {
     /// Returns an error that names the first invalid file and the offending key.
     pub fn from_dir(directory: impl AsRef<Path>) -> Result<Self, FileError> {
         let directory = directory.as_ref();
-        Settings::load(directory, |settings| settings.to_config(directory))
+        Settings::load_dir(directory, |settings| settings.to_config(directory))
     }
-}
-
-/// Returns the number of ticks in `duration`, rounded up, and at least 1.
-#[must_use]
-pub fn count_ticks(duration: Duration, tick: Duration) -> u32 {
-    let ticks = duration.as_millis().div_ceil(tick.as_millis().max(1)).max(1);
-    u32::try_from(ticks).unwrap_or(u32::MAX)
 }
 
 impl Settings {
-    /// Reads the file in a member's `directory` for a program that embeds Holm, and converts it.
-    pub fn load<T>(
-        directory: &Path,
-        convert: impl FnOnce(&Self) -> Result<T, FileError>,
-    ) -> Result<T, FileError> {
-        // No flags or environment variables override the file.
-        let path = directory.join(CONFIG);
-        let settings = Self::parse(&read(&path)?, directory, &<_>::default(), &<_>::default());
-        let result = settings.and_then(|mut settings| {
-            // The library has always read an empty `data_dir` as the member's directory.
-            if settings.data_dir.as_ref().is_some_and(|path| path.as_os_str().is_empty()) {
-                settings.data_dir = Some(directory.into());
-            }
-            convert(&settings)
-        });
-
-        result.map_err(|mut error| {
-            // Such a program lacks the flags that the hint offers.
-            if let Some(flags_start) = error.hint.find(" (or --") {
-                error.hint.truncate(flags_start);
-            }
-            if error.file.is_some() { error } else { error.in_file(&path) }
-        })
-    }
-
-    /// Returns the settings that are fields of `Config`, and reads the files that they name.
-    /// `directory` is the member's.
-    pub(crate) fn to_config(&self, directory: &Path) -> Result<Config, FileError> {
-        let cluster = self.cluster.clone();
+    /// Returns the member's configuration, and reads the files that the settings name. `directory`
+    /// is the member's.
+    pub fn to_config(&self, directory: &Path) -> Result<Config, FileError> {
+        let topology = self.read_topology()?;
+        let cluster = self.cluster.as_ref();
         let cluster = cluster.ok_or_else(|| missing_setting("cluster", "cluster = \"NAME\""))?;
         let node = self.node.ok_or_else(|| missing_setting("node", "node = ID"))?;
-        let base = Config::new(cluster, node, self.read_topology()?, self.read_security()?);
-        let listen = with_default_port("listen", self.listen.as_deref(), MEMBER_PORT)?;
+        let security = self.read_security()?;
 
-        let ticks = |ms| count_ticks(Duration::from_millis(ms), base.tick);
-        let request_timeout = self.request_timeout_ms.map(Duration::from_millis);
-        let retention = self.idempotency_retention_s.map(Duration::from_secs);
-        let relay_rate = self.relay_bytes_per_second;
-        Ok(Config {
-            storage: self.choose_storage()?,
-            directory: Some(directory.into()),
+        let listen = with_default_port("listen", self.listen.as_deref(), MEMBER_PORT)?;
+        let mut config = Config {
             listen: listen.map(Listen::Address),
             proxy: self.read_proxy()?,
-            adaptive_timeouts: self.adaptive_timeouts.unwrap_or(base.adaptive_timeouts),
-            priority: self.priority.and_then(|it| it.try_into().ok()).unwrap_or(base.priority),
+            storage: self.choose_storage()?,
             allow_memory_majority: self.allow_memory_majority,
-            election_ticks: self.choose_election_timeout_ms().map_or(base.election_ticks, ticks),
-            heartbeat_ticks: self.heartbeat_ms.map_or(base.heartbeat_ticks, ticks),
-            request_timeout: request_timeout.unwrap_or(base.request_timeout),
-            idempotency_retention: retention.unwrap_or(base.idempotency_retention),
-            snapshot_entries: self.snapshot_entries.unwrap_or(base.snapshot_entries),
-            snapshot_log_bytes: self.snapshot_log_bytes.unwrap_or(base.snapshot_log_bytes),
-            snapshot_bytes_per_second: self.snapshot_bytes_per_second,
-            relay_bytes_per_second: relay_rate.unwrap_or(base.relay_bytes_per_second),
-            relay_queue_bytes_max: self.relay_queue_bytes.unwrap_or(base.relay_queue_bytes_max),
-            frame_bytes_max: self.frame_bytes_max.unwrap_or(base.frame_bytes_max),
-            segment_bytes: self.segment_bytes.unwrap_or(base.segment_bytes),
-            verify_log: self.verify_log.unwrap_or_default(),
-            ..base
-        })
+            directory: Some(directory.into()),
+            ..Config::new(cluster, node, topology, security)
+        };
+
+        self.set_fields(&mut config);
+        if let Some(timeout_ms) = self.choose_election_timeout_ms() {
+            config.election_ticks = to_ticks(timeout_ms);
+        }
+        Ok(config)
     }
 
     /// Returns `election_timeout_ms`, or else the timeout that a long `heartbeat_ms` implies.
@@ -108,7 +64,7 @@ impl Settings {
     }
 
     /// Selects disk or in-memory storage from the `data_dir` and `storage` settings.
-    pub fn choose_storage(&self) -> Result<Storage, FileError> {
+    fn choose_storage(&self) -> Result<Storage, FileError> {
         let path = match (&self.data_dir, self.storage) {
             (Some(path), _) => path,
             (None, Some(Memory::Memory)) => return Ok(Storage::Memory),
@@ -136,7 +92,7 @@ impl Settings {
     }
 
     /// Loads the shared secrets and private key for peer links, unless `insecure = true` is set.
-    pub fn read_security(&self) -> Result<Security, FileError> {
+    fn read_security(&self) -> Result<Security, FileError> {
         match (self.insecure, &self.secrets, &self.key) {
             (true, None, None) => Ok(Security::Insecure),
             (true, secrets, _) => {
@@ -179,6 +135,17 @@ impl Settings {
             }
         }
     }
+}
+
+/// Converts milliseconds to ticks, rounded up.
+pub(super) fn to_ticks(duration_ms: u64) -> u32 {
+    let ticks = duration_ms.div_ceil(millis(Config::DEFAULT_TICK));
+    u32::try_from(ticks).unwrap_or(u32::MAX)
+}
+
+/// Narrows a priority. The setting has a wider type, so that each error can state its bounds.
+pub(super) fn to_priority(priority: u64) -> u8 {
+    u8::try_from(priority).unwrap_or(u8::MAX)
 }
 
 const INSECURE_HINT: &str = "add insecure = true to accept that anyone who can reach `listen` or \

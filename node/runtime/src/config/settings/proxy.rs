@@ -67,7 +67,7 @@ impl ProxyOverrides {
 
 impl Settings {
     /// Returns the proxy, if one is set.
-    pub fn read_proxy(&self) -> Result<Option<Proxy>, FileError> {
+    pub(super) fn read_proxy(&self) -> Result<Option<Proxy>, FileError> {
         let overrides = ProxyOverrides {
             proxy: self.proxy.clone(),
             proxy_credentials: self.proxy_credentials.clone(),
@@ -97,7 +97,7 @@ pub(super) fn deserialize_list<'de, D: Deserializer<'de>>(
 #[cfg(all(test, unix))]
 mod tests {
     use super::*;
-    use crate::config::settings::{HttpOverrides, Overrides};
+    use crate::config::settings::Overrides;
     use crate::config::setup::write_private_file;
     use std::os::unix::fs::PermissionsExt;
 
@@ -108,8 +108,7 @@ mod tests {
         let path = directory.path().join("login");
         write_private_file(&path, login).unwrap();
         std::fs::set_permissions(path, PermissionsExt::from_mode(mode)).unwrap();
-        let (overrides, http) = (Overrides::default(), HttpOverrides::default());
-        Settings::parse(settings, directory.path(), &overrides, &http)?.read_proxy()
+        Settings::parse(settings, directory.path(), &Overrides::default())?.read_proxy()
     }
 
     #[test]

@@ -1,8 +1,8 @@
 //! Errors in configuration files. Each message names the file, the key, the line if it is known,
 //! and a hint.
 
-use crate::file::{Overrides, ServeConfig, Storage};
-use holm_runtime::{Security, VerifyLog};
+use crate::file::{Overrides, ServeConfig};
+use holm_runtime::{Security, Storage, VerifyLog};
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -52,26 +52,26 @@ fn with(line: &str, replacement: &str) -> String {
 fn valid_file_gets_defaults() {
     let (dir, path) = write_config(VALID_CONFIG);
     let config = ServeConfig::load(&path, &Overrides::default()).expect("sound");
-    assert_eq!((config.cluster.as_str(), config.node), ("harbour", 1));
-    assert_eq!(config.listen.as_deref(), Some("127.0.0.1:7600"));
-    assert_eq!(config.http, "127.0.0.1:7680");
-    assert_eq!(config.storage, Storage::Directory(dir.path().join("data")));
-    assert_eq!(config.topology.members[0].address.as_deref(), Some("127.0.0.1:7600"));
-    assert_eq!((config.election_timeout, config.segment_bytes), (None, None));
-    assert!(matches!(config.security, Security::Insecure));
+    assert_eq!((config.member.cluster.as_str(), config.member.node), ("harbour", 1));
+    assert_eq!(config.listen(), Some("127.0.0.1:7600"));
+    assert_eq!(config.http(), "127.0.0.1:7680");
+    assert_eq!(config.member.storage, Storage::Disk(dir.path().join("data")));
+    assert_eq!(config.member.topology.members[0].address.as_deref(), Some("127.0.0.1:7600"));
+    assert_eq!((config.member.election_ticks, config.member.segment_bytes), (15, 64 << 20));
+    assert!(matches!(config.member.security, Security::Insecure));
 }
 
 #[test]
 fn verify_log_defaults_to_all() {
     let (_dir, path) = write_config(VALID_CONFIG);
-    let read = |overrides| ServeConfig::load(&path, &overrides).expect("sound").verify_log;
+    let read = |overrides| ServeConfig::load(&path, &overrides).expect("sound").member.verify_log;
     assert_eq!(read(Overrides::default()), VerifyLog::All);
     let flag = Overrides { verify_log: Some(VerifyLog::Tail), ..Overrides::default() };
     assert_eq!(read(flag), VerifyLog::Tail);
     let tail = with("insecure = true", "insecure = true\nverify_log = \"tail\"");
     let (_dir, path) = write_config(&tail);
     let config = ServeConfig::load(&path, &Overrides::default()).expect("sound");
-    assert_eq!(config.verify_log, VerifyLog::Tail);
+    assert_eq!(config.member.verify_log, VerifyLog::Tail);
     let invalid = with("insecure = true", "insecure = true\nverify_log = \"some\"");
     assert!(load_error(&invalid).contains("expected `all` or `tail`"), "{}", load_error(&invalid));
 }
@@ -255,7 +255,7 @@ fn hosts_errors_include_hint() {
         ),
     ]);
     let options = load(&hosts("hosts_domain = \"a.b\""), &Overrides::default()).expect("sound");
-    let options = options.serving.points.expect("hosts");
+    let options = options.routing.expect("hosts");
     assert_eq!(
         (options.hosts.map(|hosts| hosts.of(3)), options.redirect),
         (Some("app-3.a.b".into()), None)
@@ -277,7 +277,7 @@ fn smart_quotes_and_cr_are_reported() {
     ]);
     let overrides = Overrides { listen: Some("127.0.0.1:7600\r".into()), ..Overrides::default() };
     let config = load(VALID_CONFIG, &overrides).expect("sound");
-    assert_eq!(config.listen.as_deref(), Some("127.0.0.1:7600"));
+    assert_eq!(config.listen(), Some("127.0.0.1:7600"));
 }
 
 #[test]
@@ -314,7 +314,7 @@ fn topology_file_is_relative_to_config() {
     let (_, entries) = VALID_CONFIG.split_at(VALID_CONFIG.find("[[islands]]").expect("a topology"));
     fs::write(&topology, entries).expect("a file");
     let config = ServeConfig::load(&path, &Overrides::default()).expect("sound");
-    assert_eq!(config.topology.members.len(), 1);
+    assert_eq!(config.member.topology.members.len(), 1);
 }
 
 #[test]
@@ -328,8 +328,8 @@ fn overrides_take_precedence_over_file() {
     };
     let text = with("data_dir = \"data\"", "storage = \"memory\"\nrequest_timeout_ms = 5");
     let config = load(&text, &overrides).expect("sound");
-    assert_eq!(config.cluster, "other");
-    assert_eq!(config.storage, Storage::Directory("given".into()), "relative to the command");
-    assert_eq!(config.http, "localhost:7680");
-    assert_eq!(config.request_timeout, Some(Duration::from_millis(900)));
+    assert_eq!(config.member.cluster, "other");
+    assert_eq!(config.member.storage, Storage::Disk("given".into()), "relative to the command");
+    assert_eq!(config.http(), "localhost:7680");
+    assert_eq!(config.member.request_timeout, Duration::from_millis(900));
 }

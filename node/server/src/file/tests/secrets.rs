@@ -61,7 +61,7 @@ impl Fixture {
 #[test]
 fn valid_config_loads_key_and_secrets() {
     let config = Fixture::valid().load(&Overrides::default()).expect("sound");
-    let Security::Sealed { pair: found, ring } = config.security else { panic!("insecure") };
+    let Security::Sealed { pair: found, ring } = config.member.security else { panic!("insecure") };
     assert_eq!(found.public(), pair(1).public());
     let ids = [secret(1), secret(2)].map(|text| text.parse::<Secret>().expect("a secret").id());
     assert_eq!(ring.ids().collect::<Vec<_>>(), ids);
