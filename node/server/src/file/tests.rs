@@ -2,5 +2,7 @@
 
 mod defaults;
 mod errors;
+mod generator;
+mod library;
 #[cfg(unix)]
 mod secrets;
