@@ -161,7 +161,7 @@ async fn run(random: &mut Random) -> Result<(), Failure> {
 /// Checks that a retry of the first addition is recognized after its caller has started to supply
 /// fingerprints.
 async fn check_other_fingerprints(node: &Node<Store>, keyed: &ProposeOptions) {
-    for handle in [node.with_fingerprint("request"), node.without_fingerprint()] {
+    for handle in [node.with_fingerprint("request"), node.with_fingerprint("")] {
         let command = Command::Add { name: "sum".into(), by: 1 };
         let retry = handle.propose_with(command, keyed.clone()).await;
         ensure(retry != Err(Error::KeyReused), NAME, || {

@@ -197,12 +197,12 @@ async fn propose(
         }
         Write::Command(command) => node.propose_with(command.clone(), options).await.map(convert),
         Write::Transaction(Transaction { change, delete_prefixes, keep_ttl, .. })
-            if is_alternative && delete_prefixes.is_empty() && keep_ttl.is_empty() =>
+            if is_alternative
+                && fence.is_none()
+                && delete_prefixes.is_empty()
+                && keep_ttl.is_empty() =>
         {
-            match fence {
-                None => node.change_keys(change, options).await.map(convert),
-                fence => node.change_keys_fenced(fence, change, options).await.map(convert),
-            }
+            node.change_keys(change, options).await.map(convert)
         }
         Write::Transaction(transaction) => {
             node.transact(transaction, fence, options).await.map(convert)

@@ -110,7 +110,7 @@ fn names<'a>(objects: &'a Value, field: &str) -> Vec<&'a str> {
 async fn put_all(node: &Node<Store>, keys: impl IntoIterator<Item = impl Into<String>>) {
     let put = keys.into_iter().map(|key| (key.into(), Put { value: "v".into(), ttl_ms: None }));
     let change = Change { put: put.collect(), ..Change::default() };
-    node.change_keys_fenced(None, &change, ProposeOptions::default()).await.expect("it leads");
+    node.change_keys(&change, ProposeOptions::default()).await.expect("it leads");
 }
 
 /// The tokens that may use each operation that needs a token: `r`ead, `w`rite, `a`dmin and
