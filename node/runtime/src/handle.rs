@@ -34,6 +34,7 @@ pub use member::client_token::{client_token, with_client_token};
 pub(crate) use member::deadline::{Deadline, Effect};
 pub use member::machine_type::Untyped;
 pub use writes::leadership::Leadership;
+pub(crate) use writes::submit::Write;
 
 use crate::StateMachine;
 use crate::cluster::error::Error;
@@ -44,10 +45,8 @@ use crate::config::stop::Stop;
 use crate::handle::writes::client::Client;
 use crate::health::fault_tolerance::FaultTolerance;
 use crate::health::status::Status;
-use crate::state::envelope::Body;
 use crate::state::reply::Applied;
 use bytes::Bytes;
-use holm_state::codec;
 use holm_transport::KeyRing;
 use std::fmt;
 use std::marker::PhantomData;
@@ -182,16 +181,8 @@ impl<S: StateMachine> Node<S> {
         command: S::Command,
         options: ProposeOptions,
     ) -> Result<Applied<S::Reply>, Error> {
-        // The command may be large and the wait long, so keep only the encoded copy.
-        let body = Body::Command(self.encode(&command)?);
-        let key = self.handle.caller_key(options.key, &command, &body)?;
-        let version = S::required_version(&command);
-        drop(command);
-
-        let deadline = self.handle.proposal_deadline(options.timeout);
-        self.handle.require_version(version, &deadline).await?;
-        let output = self.handle.propose_under_key(body, key, &deadline).await?;
-        Ok(output.downcast())
+        let write = self.encode(command, None, options)?;
+        Ok(self.handle.submit(write).await?.downcast())
     }
 
     /// Creates a [`Client`], which proposes through this member and retries each command with
@@ -199,17 +190,6 @@ impl<S: StateMachine> Node<S> {
     #[must_use]
     pub fn client(&self) -> Client<S> {
         Client::new(self.clone())
-    }
-
-    /// Encodes a command, and checks that the encoding fits the size limit, and decodes as the
-    /// same command.
-    pub(crate) fn encode(&self, command: &S::Command) -> Result<Bytes, Error> {
-        let encoded = codec::to_bytes(command).map_err(Error::Encode)?;
-        check_size("a command", encoded.len(), self.handle.settings.command_bytes_max)?;
-
-        // A committed command that cannot be decoded would stop every member.
-        (S::HOLM_HOOKS.check_encoded)(command, &encoded).map_err(Error::Encode)?;
-        Ok(encoded)
     }
 
     /// Returns this member's id, [`Config::node`](crate::Config::node).

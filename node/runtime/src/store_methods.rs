@@ -4,10 +4,11 @@
 mod keys;
 
 use crate::cluster::error::Error;
-use crate::handle::{Node, NodeBuilder, ProposeOptions, check_size};
-use crate::state::envelope::{Body, Dedup};
-use crate::state::reply::Applied;
-use crate::state::system::claims::{Fence, is_valid_key};
+use crate::handle::writes::fingerprint::CallerKey;
+use crate::handle::{Node, NodeBuilder, ProposeOptions, Write, check_size};
+use crate::state::envelope::Body;
+use crate::state::reply::{AnyApplied, Applied};
+use crate::state::system::claims::Fence;
 use bytes::{Buf, Bytes};
 use holm_raft_core::bug;
 use holm_state::codec;
@@ -43,21 +44,7 @@ impl Node<Store> {
         change: &Change,
         options: ProposeOptions,
     ) -> Result<Applied<Changed>, Error> {
-        self.change_keys_fenced(None, change, options).await
-    }
-
-    /// Like [`change_keys`](Self::change_keys), but if `fence` is set, the change is applied only
-    /// if the claim (a lease on a key) that `fence` identifies is still valid.
-    ///
-    /// # Errors
-    /// [`Error::ClaimOver`], or as for [`change_keys`](Self::change_keys).
-    pub async fn change_keys_fenced(
-        &self,
-        fence: Option<Fence>,
-        change: &Change,
-        options: ProposeOptions,
-    ) -> Result<Applied<Changed>, Error> {
-        self.propose_extension(change.encode(), fence, options).await
+        self.propose_extension(change.encode(), None, options).await
     }
 
     /// Proposes a `step`, a command for a courier, and waits until this member has applied the
@@ -97,8 +84,9 @@ impl Node<Store> {
         let request = request.clone();
         let command =
             encode(&Step::RequestWithId { name: name.clone(), epoch: *epoch, id, request })?;
-        let dedup = self.dedup_for_key(options.key, &fingerprint_input).await?;
-        self.submit_extension(command, None, dedup, options.timeout).await
+        let key = options.key.map(|key| CallerKey::for_extension(key, fingerprint_input.into()));
+        let write = self.encode_extension(command.into(), None, key, options.timeout)?;
+        decode_reply(self.handle.submit(write).await?)
     }
 
     /// Proposes an encoded command of an extension (a numbered group of store commands), and
@@ -109,59 +97,38 @@ impl Node<Store> {
         fence: Option<Fence>,
         options: ProposeOptions,
     ) -> Result<Applied<R>, Error> {
-        if fence.as_ref().is_some_and(|fence| !is_valid_key(&fence.key)) {
-            // No claim can exist for an invalid key.
-            return Err(Error::ClaimOver);
-        }
-
-        let dedup = self.dedup_for_key(options.key, &command).await?;
-        self.submit_extension(command, fence, dedup, options.timeout).await
+        let command = Bytes::from(command);
+        let key = options.key.map(|key| CallerKey::for_extension(key, command.clone()));
+        let write = self.encode_extension(command, fence, key, options.timeout)?;
+        decode_reply(self.handle.submit(write).await?)
     }
 
-    /// Returns the deduplication mode of a proposal: by the idempotency key `key`, bound to a
-    /// fingerprint of `fingerprint_input`, or none if there is no key.
-    async fn dedup_for_key(
+    /// Like [`encode`](Self::encode), for an encoded command of an extension.
+    fn encode_extension(
         &self,
-        key: Option<Bytes>,
-        fingerprint_input: &[u8],
-    ) -> Result<Dedup, Error> {
-        let Some(key) = key else { return Ok(Dedup::None) };
-        let Some(supplied) = self.handle.settings.fingerprint else {
-            return self.handle.hashed_key(key, fingerprint_input).await.map(Dedup::Keyed);
-        };
-
-        // The command's first byte names its extension, which determines the type of the reply.
-        let input = [&b"holm extension "[..], &fingerprint_input[..1], &supplied[..]].concat();
-        self.handle.idempotency_key(key, &input).map(Dedup::Keyed)
-    }
-
-    /// Like [`propose_extension`](Self::propose_extension), with a given deduplication mode.
-    async fn submit_extension<R: DeserializeOwned>(
-        &self,
-        mut command: Vec<u8>,
+        mut command: Bytes,
         mut fence: Option<Fence>,
-        dedup: Dedup,
+        key: Option<CallerKey>,
         timeout: Option<Duration>,
-    ) -> Result<Applied<R>, Error> {
-        let deadline = &self.handle.proposal_deadline(timeout);
+    ) -> Result<Write<'static>, Error> {
         check_size("a change", command.len(), self.handle.settings.command_bytes_max)?;
 
         // The first such entry also selects the format of snapshots, and the couriers' rules.
         if self.handle.system.extension() < Extension::AUTOMATIC as u8 {
-            command = upgrade::encode(&command);
+            command = upgrade::encode(&command).into();
         }
 
-        bug!(StoreCommandTruncated => _ = command.pop());
+        bug!(StoreCommandTruncated => command.truncate(command.len() - 1));
         bug!(StoreOmitsFence => fence = None);
-        let body = match fence {
-            Some(fence) => Body::Fenced(fence, command.into()),
-            None => Body::Command(command.into()),
-        };
-        let Applied { reply, index } =
-            self.handle.propose_with_retries(body, dedup, deadline).await?.downcast::<Vec<u8>>();
-        let reply = postcard::from_bytes(&reply).map_err(|_| Error::ReplyLost)?;
-        Ok(Applied { reply, index })
+        self.handle.new_write(Body::command(command, fence), 0, key, timeout)
     }
+}
+
+/// Decodes the reply to a command of an extension.
+fn decode_reply<R: DeserializeOwned>(applied: AnyApplied) -> Result<Applied<R>, Error> {
+    let Applied { reply, index } = applied.downcast::<Vec<u8>>();
+    let reply = postcard::from_bytes(&reply).map_err(|_| Error::ReplyLost)?;
+    Ok(Applied { reply, index })
 }
 
 /// Encodes a courier's command, behind the tag by which the store recognizes it.

@@ -13,7 +13,6 @@ use crate::cluster::error::Error;
 use crate::config::environment::Clock;
 use crate::config::metrics::CredentialKind;
 use crate::handle::{Handle, Node, ProposeOptions, Untyped};
-use crate::state::envelope::Body;
 use crate::state::reply::Applied;
 use crate::state::system;
 use crate::state::system::claims::{CLAIM_MS_MAX, CLAIMS_MAX, Command, Reply, is_valid_key};
@@ -217,22 +216,8 @@ impl<S: StateMachine> Node<S> {
         command: S::Command,
         options: ProposeOptions,
     ) -> Result<Applied<S::Reply>, ClaimError> {
-        check_key(&fence.key)?;
-        let version = S::required_version(&command);
-        let body = Body::Fenced(fence, self.encode(&command)?);
-        let key = self.handle.caller_key(options.key, &command, &body)?;
-
-        let deadline = self.handle.proposal_deadline(options.timeout);
-        self.handle.require_version(version, &deadline).await?;
-
-        match self.handle.propose_under_key(body, key, &deadline).await {
-            Ok(outcome) => Ok(outcome.downcast()),
-            Err(Error::ClaimOver) => {
-                self.handle.metrics.record_refusal(CredentialKind::Claim);
-                Err(ClaimError::Lost)
-            }
-            Err(error) => Err(error.into()),
-        }
+        let write = self.encode(command, Some(fence), options)?;
+        Ok(self.handle.submit(write).await.map_err(ClaimError::of_fenced_write)?.downcast())
     }
 
     /// Returns the member that holds the claim (lease) on a key, according to this member's applied
@@ -241,6 +226,13 @@ impl<S: StateMachine> Node<S> {
     #[must_use]
     pub fn holder(&self, key: &[u8]) -> Option<Holder> {
         self.handle.holder(key)
+    }
+}
+
+impl ClaimError {
+    /// Converts the error of a write that has a fence.
+    pub(crate) fn of_fenced_write(error: Error) -> Self {
+        if error == Error::ClaimOver { Self::Lost } else { error.into() }
     }
 }
 
@@ -465,9 +457,12 @@ impl<S: StateMachine> Claim<S> {
     /// # Errors
     /// As for [`Node::propose_fenced`].
     pub async fn propose(&self, command: S::Command) -> Result<Applied<S::Reply>, ClaimError> {
-        self.guard()?;
-        let options = ProposeOptions::default();
-        self.node.propose_fenced(self.fence.clone(), command, options).await
+        if !self.is_held() {
+            self.node.handle.metrics.record_refusal(CredentialKind::Claim);
+            return Err(ClaimError::Lost);
+        }
+
+        self.node.propose_fenced(self.fence.clone(), command, ProposeOptions::default()).await
     }
 }
 

@@ -85,6 +85,14 @@ pub(crate) enum Body {
 }
 
 impl Body {
+    /// Wraps an encoded state machine command, which is fenced if there is a `fence`.
+    pub(crate) fn command(command: Bytes, fence: Option<Fence>) -> Self {
+        match fence {
+            Some(fence) => Self::Fenced(fence, command),
+            None => Self::Command(command),
+        }
+    }
+
     pub(crate) const fn bytes(&self) -> &Bytes {
         match self {
             Self::Command(bytes) | Self::System(bytes) | Self::Fenced(_, bytes) => bytes,

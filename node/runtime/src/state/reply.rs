@@ -110,7 +110,8 @@ impl Proposer {
     }
 
     pub(crate) fn fail(self, error: RequestError) {
-        Response::Proposal(self, Err(error)).deliver();
+        // Sending fails only if the caller has stopped waiting.
+        _ = self.0.send(Err(error));
     }
 
     /// Returns whether the caller has stopped waiting.

@@ -5,7 +5,7 @@ use crate::handle::{Node, ProposeOptions};
 use crate::state::reply::Applied;
 use crate::state::system::claims::Fence;
 use holm_store::store::edit::Edit;
-use holm_store::store::{Renewal, RenewalReply, Store, Transaction, TransactionReply};
+use holm_store::store::{Changed, Renewal, RenewalReply, Store, Transaction, TransactionReply};
 use std::borrow::Cow;
 
 impl Node<Store> {
@@ -20,9 +20,11 @@ impl Node<Store> {
         fence: Option<Fence>,
         options: ProposeOptions,
     ) -> Result<Applied<TransactionReply>, Error> {
+        // A plain change is encoded as by `change_keys`, so that each method can retry the other.
         if transaction.delete_prefixes.is_empty() && transaction.keep_ttl.is_empty() {
+            let change = transaction.change.encode();
             let Applied { reply, index } =
-                self.change_keys_fenced(fence, &transaction.change, options).await?;
+                self.propose_extension::<Changed>(change, fence, options).await?;
             return Ok(Applied { reply: reply.into(), index });
         }
 

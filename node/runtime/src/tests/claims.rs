@@ -1,10 +1,10 @@
 //! Tests of claims on three members with adjustable clocks: mutual exclusion, expiry on the
 //! holder's clock and in log time, and fenced commands.
 
-use crate::rendezvous::{Affinity, ClaimError};
-use crate::store::{Command, Reply, Store};
+use crate::rendezvous::{Affinity, ClaimError, Fence};
+use crate::store::{Command, Renewal, Reply, Store, Transaction};
 use crate::testing::Cluster;
-use crate::{Node, ProposeOptions};
+use crate::{Error, Node, ProposeOptions};
 use std::pin::{Pin, pin};
 use std::task::{Context, Waker};
 use std::time::Duration;
@@ -107,6 +107,41 @@ async fn fenced_command_after_expiry_is_refused() {
     assert_eq!(late, Err(ClaimError::Lost));
     let value = cluster[3].read(|store| store.key("k").unwrap().value.clone()).await.unwrap();
     assert_eq!(value, "second");
+}
+
+#[tokio::test(start_paused = true)]
+async fn stale_fence_is_refused_and_counted_by_every_write() {
+    let node = Cluster::<Store>::start(1).await.take(1);
+    let claim = node.claim("key", CLAIM_DURATION).await.unwrap();
+    claim.clone().release().await.unwrap();
+
+    let mut expected = 0;
+    let mut assert_counted = || {
+        expected += 1;
+        assert_eq!(node.metrics().refused["claim"], expected);
+    };
+    assert_eq!(claim.propose(put("late")).await, Err(ClaimError::Lost));
+    assert_counted();
+
+    // No claim can have the last two keys.
+    for key in [claim.key().clone(), "".into(), vec![b'k'; 257].into()] {
+        let fence = || Fence { key: key.clone(), token: claim.token() };
+        for options in [ProposeOptions::default(), ProposeOptions::with_key("once")] {
+            let command = node.propose_fenced(fence(), put("late"), options.clone()).await;
+            assert_eq!(command, Err(ClaimError::Lost));
+            assert_counted();
+
+            for transaction in [Transaction::default(), Transaction::delete_prefix("k")] {
+                let result = node.transact(&transaction, Some(fence()), options.clone()).await;
+                assert_eq!(result, Err(Error::ClaimOver));
+                assert_counted();
+            }
+
+            let renewal = node.renew_key(&Renewal::new("k", 5), Some(fence()), options).await;
+            assert_eq!(renewal, Err(Error::ClaimOver));
+            assert_counted();
+        }
+    }
 }
 
 #[tokio::test(start_paused = true)]

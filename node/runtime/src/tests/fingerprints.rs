@@ -62,7 +62,6 @@ async fn write_in_every_way(node: &Node<Store>) {
     let change = Change { delete: ["k".into()].into(), ..Change::default() };
     node.change_keys(&change, key("first change")).await.unwrap();
     node.change_keys(&change, key("change")).await.unwrap();
-    node.change_keys_fenced(Some(fence()), &change, key("twin")).await.unwrap();
     node.transact(&change.into(), Some(fence()), key("fenced change")).await.unwrap();
 
     node.transact(&Transaction::delete_prefix("p"), None, key("transaction")).await.unwrap();
@@ -75,6 +74,7 @@ async fn write_in_every_way(node: &Node<Store>) {
     let request = Request::Write(<_>::default());
     let request = Step::Request { name: "other".into(), epoch: 7, request };
     node.courier(&request, key("courier's request")).await.unwrap();
+    claim.release().await.unwrap();
 }
 
 #[tokio::test(start_paused = true)]
@@ -87,7 +87,7 @@ async fn fingerprints_of_encodings_match_golden_bytes() {
     assert_stored(&node, &["large command"], "bbdd39006720cf03d80bc39607005f47");
     assert_stored(&node, &["batch", "leader's batch"], "42e1997a328f058c3efde02e79522083");
 
-    let changes = ["first change", "change", "twin", "fenced change"];
+    let changes = ["first change", "change", "fenced change"];
     assert_stored(&node, &changes, "cae5992a9f353e46d3d6ca357610ffca");
     assert_stored(&node, &["transaction"], "6e8d5cc7481968a481147c2bf40a07db");
     assert_stored(&node, &["renewal"], "b16516b8876526404fa455e07af1926e");
@@ -106,17 +106,27 @@ async fn supplied_fingerprints_match_golden_bytes() {
     assert_stored(&node, &commands, "da608563417ba04ff8758d0da5464d8d");
     assert_stored(&node, &["batch", "leader's batch"], "cee523001e2f2b5a670c7cca7c44c94b");
 
-    let changes = ["first change", "change", "twin", "fenced change"];
+    let changes = ["first change", "change", "fenced change"];
     assert_stored(&node, &changes, "b6896c702098e8c6a1d78a3cd00d264c");
     let edits = ["transaction", "renewal", "counter", "counters"];
     assert_stored(&node, &edits, "3d22229bcfb8aef1032ad1fe49c4d42b");
     let steps = ["courier's step", "courier's request"];
     assert_stored(&node, &steps, "01ee439f1b07abca4a158eb8a18facf9");
 
-    let delete = || Command::Delete { key: "k".into(), expect: None };
-    node.with_fingerprint("").propose_with(delete(), key("empty")).await.unwrap();
-    node.without_fingerprint().propose_with(delete(), key("none")).await.unwrap();
-    assert_stored(&node, &["empty", "none"], "0a0021a4bdaeb7a2ab15e8cbae20ee13");
+    let delete = Command::Delete { key: "k".into(), expect: None };
+    node.with_fingerprint("").propose_with(delete, key("empty")).await.unwrap();
+    assert_stored(&node, &["empty"], "0a0021a4bdaeb7a2ab15e8cbae20ee13");
+}
+
+/// A caller may start to supply fingerprints while its retries are under way.
+#[tokio::test(start_paused = true)]
+async fn supplied_fingerprint_matches_equal_write_without_one() {
+    let node = Cluster::<Store>::start(1).await.take(1);
+    write_in_every_way(&node).await;
+    let revision = node.read(Store::revision).await.unwrap();
+
+    write_in_every_way(&node.with_fingerprint("request")).await;
+    assert_eq!(node.read(Store::revision).await, Ok(revision));
 }
 
 #[tokio::test(start_paused = true)]

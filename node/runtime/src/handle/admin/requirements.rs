@@ -7,7 +7,7 @@ mod tests;
 use crate::cluster::capabilities::{Capabilities, Capability, MemberSupport, Presence, Survey};
 use crate::cluster::error::Error;
 use crate::driver::DriverRequest;
-use crate::handle::{Deadline, Handle, WeakHandle};
+use crate::handle::{Deadline, Handle, WeakHandle, Write};
 use crate::health::status::Status;
 use crate::state::envelope::{Body, Dedup};
 use holm_raft_core::bug;
@@ -99,7 +99,7 @@ impl Handle {
         if (1..Extension::AUTOMATIC as u8).contains(&self.system.extension()) {
             let body = Body::Command((self.machine.upgrade_command)().into());
             let deadline = Deadline::new(self.default_timeout());
-            self.propose_with_retries(body, Dedup::Idempotent, &deadline).await?;
+            self.submit(Write::new(body, Dedup::Idempotent, deadline)).await?;
         }
 
         bug!(AutomaticUpgradeSkipped => return Ok(()));

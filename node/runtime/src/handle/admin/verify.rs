@@ -8,7 +8,7 @@ use super::maintenance::{Request, explain};
 use crate::StateMachine;
 use crate::cluster::error::Error;
 use crate::handle::member::deadline::Deadline;
-use crate::handle::{Handle, Node};
+use crate::handle::{Handle, Node, Write};
 use crate::state::envelope::{Body, Dedup};
 use crate::state::replica::system_idempotency_key;
 use crate::state::system::Command;
@@ -177,7 +177,7 @@ impl Handle {
         let key = system_idempotency_key(marker_key(marker), &command, self.retention_ms());
 
         let deadline = Deadline::new(self.default_timeout());
-        match self.propose_with_retries(Body::System(command), Dedup::Keyed(key), &deadline).await {
+        match self.submit(Write::new(Body::System(command), Dedup::Keyed(key), deadline)).await {
             // A rejected key marks its entry too.
             Ok(_) | Err(Error::KeysFull { .. }) => Ok(()),
             Err(error) => Err(error),

@@ -105,25 +105,27 @@ impl Handle {
         self.propose_version(version).await
     }
 
-    /// Returns once the cluster has the version `needed`, which it raises if possible.
-    pub(crate) async fn require_version(
-        &self,
-        needed: u32,
-        deadline: &Deadline,
-    ) -> Result<(), Error> {
-        bug!(VersionNotRequired => return Ok(()));
-        if needed == 0 || needed <= self.system.version() {
-            return Ok(());
-        }
+    /// Returns whether the cluster has the version `needed`, as far as this member has applied it.
+    pub(crate) fn has_version(&self, needed: u32) -> bool {
+        bug!(VersionNotRequired => return true);
+        needed == 0 || needed <= self.system.version()
+    }
 
-        let raise = Box::pin(async {
+    /// Raises the cluster to at least the version `needed`, if all members permit that. The future
+    /// is boxed, because it proposes a command and is itself part of a proposal.
+    pub(crate) fn require_version<'a>(
+        &'a self,
+        needed: u32,
+        deadline: &'a Deadline,
+    ) -> Pin<Box<dyn Future<Output = Result<(), Error>> + Send + 'a>> {
+        let raise = async move {
             let supported = self.require(Capability::AutomaticVersion(needed), deadline).await?;
             let node = self.with_request_timeout(deadline.remaining());
             node.propose_version(supported.automatic_version).await
-        });
-        raise
-            .await
-            .map_err(|error| deadline.not_proposed(error).for_type(self.machine.command_type))
+        };
+
+        let explain = |error| deadline.not_proposed(error).for_type(self.machine.command_type);
+        Box::pin(async move { raise.await.map_err(explain) })
     }
 
     /// Returns whether `body` has a field that the cluster's version may lack.

@@ -22,6 +22,7 @@ const EXTENSION_STEP: Duration = Duration::from_millis(500);
 const TRANSFER_ELECTION_TIMEOUTS: u64 = 4;
 
 /// The time limit of one request from a caller.
+#[derive(Clone, Copy)]
 pub(crate) struct Deadline {
     pub(crate) started_at: Instant,
     pub(crate) expires_at: Instant,
@@ -141,7 +142,7 @@ impl Deadline {
         limit: Instant,
         is_transmitting: impl Fn() -> bool,
     ) -> Option<T> {
-        let mut extended = Self { ..*self };
+        let mut extended = *self;
         loop {
             let output = extended.run(&mut future).await;
             if output.is_some() || extended.expires_at >= limit || !is_transmitting() {

@@ -7,9 +7,10 @@ use super::{
 use crate::StateMachine;
 use crate::cluster::error::Error;
 use crate::handle::read::ReadOptions;
-use crate::handle::{Deadline, Handle, Node};
+use crate::handle::writes::submit::{DedupSource, Write};
+use crate::handle::{Deadline, Handle, Node, ProposeOptions};
 use crate::messages::identity::MachineName;
-use crate::state::envelope::{Body, Dedup};
+use crate::state::envelope::Dedup;
 use holm_raft_core::bug;
 use std::time::Duration;
 
@@ -34,7 +35,7 @@ pub async fn open_session(
     timeout: Option<Duration>,
 ) -> Result<Served<u64>, Error> {
     let deadline = node.proposal_deadline(timeout);
-    let history = check_history(node, expected, &deadline).await?;
+    let history = check_history(node, expected, deadline).await?;
     let index = node.open_client_session(&deadline).await?;
     Ok(Served { history, index, value: node.retention_ms() })
 }
@@ -47,21 +48,18 @@ pub async fn propose<S: StateMachine>(
     timeout: Option<Duration>,
 ) -> Result<Served<S::Reply>, Error> {
     // The log gets this build's own encoding, never the client's bytes.
-    let body = Body::Command(node.encode(&command)?);
-    let version = S::required_version(&command);
-    drop(command);
+    let write = node.encode(command, None, ProposeOptions { key: None, timeout })?;
 
     // A restore or a recovery may have lost a session's replies, so it ends the session.
     let SessionPosition { session, number, acknowledged } = position;
-    let deadline = node.handle.proposal_deadline(timeout);
-    let history = check_history(&node.handle, Some(session.history), &deadline).await?;
+    let history = check_history(&node.handle, Some(session.history), write.deadline).await?;
     if history != session.history {
         return Err(Error::SessionExpired);
     }
 
-    node.handle.require_version(version, &deadline).await?;
-    let dedup = Dedup::InSession(SessionPosition { session: session.index, number, acknowledged });
-    let applied = node.handle.propose_with_retries(body, dedup, &deadline).await?.downcast();
+    let position = SessionPosition { session: session.index, number, acknowledged };
+    let write = Write { dedup: DedupSource::Given(Dedup::InSession(position)), ..write };
+    let applied = node.handle.submit(write).await?.downcast();
     Ok(Served { history, index: applied.index, value: applied.reply })
 }
 
@@ -89,11 +87,11 @@ pub fn own_history(node: &Handle) -> HistoryId {
 async fn check_history(
     node: &Handle,
     expected: Option<HistoryId>,
-    deadline: &Deadline,
+    deadline: Deadline,
 ) -> Result<HistoryId, Error> {
     // A new member may not know its history yet, and learns it by catching up.
     if expected != Some(own_history(node)) {
-        let caught_up = Box::pin(node.catch_up_by(deadline)).await;
+        let caught_up = Box::pin(node.catch_up_by(&deadline)).await;
         caught_up.map_err(|error| deadline.not_proposed(error))?;
     }
     require_continuation(own_history(node), expected)

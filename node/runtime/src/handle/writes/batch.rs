@@ -2,12 +2,8 @@
 
 use crate::StateMachine;
 use crate::cluster::error::Error;
-use crate::handle::{Node, ProposeOptions, check_size};
-use crate::state::command_list::CommandListBuilder;
-use crate::state::envelope::Body;
+use crate::handle::{Node, ProposeOptions};
 use crate::state::reply::Applied;
-use holm_raft_core::bug;
-use holm_state::codec;
 
 impl<S: StateMachine> Node<S> {
     /// Proposes several commands as one log entry, and returns their replies in order. A batch
@@ -64,50 +60,7 @@ impl<S: StateMachine> Node<S> {
         commands: impl IntoIterator<Item = S::Command>,
         options: ProposeOptions,
     ) -> Result<Applied<Vec<S::Reply>>, Error> {
-        // Only the fingerprint of a key needs the commands after their encoding.
-        let mut kept = Vec::new();
-        let (body, version) = self.encode_each(commands, |command| {
-            if options.key.is_some() {
-                kept.push(command);
-            }
-        })?;
-        let mut key = self.handle.caller_key(options.key, &kept, &body)?;
-        drop(kept);
-
-        bug!(BatchOmitsItsKey => key = None);
-        let deadline = self.handle.proposal_deadline(options.timeout);
-        self.handle.require_version(version, &deadline).await?;
-        Ok(self.handle.propose_under_key(body, key, &deadline).await?.downcast())
-    }
-
-    /// Encodes and checks a batch. Also returns the highest version that its commands require.
-    pub(crate) fn encode_batch(
-        &self,
-        commands: impl IntoIterator<Item = S::Command>,
-    ) -> Result<(Body, u32), Error> {
-        self.encode_each(commands, drop)
-    }
-
-    /// Like `encode_batch`, and passes each command to `on_encoded`.
-    fn encode_each(
-        &self,
-        commands: impl IntoIterator<Item = S::Command>,
-        mut on_encoded: impl FnMut(S::Command),
-    ) -> Result<(Body, u32), Error> {
-        let mut list = CommandListBuilder::default();
-        let mut encoded = Vec::new();
-        let mut version = 0;
-        for command in commands {
-            encoded.clear();
-            encoded = codec::encode(&command, encoded).map_err(Error::Encode)?;
-            check_size("a batch", list.push(&encoded), self.handle.settings.command_bytes_max)?;
-
-            // A committed command that cannot be decoded would stop every member.
-            (S::HOLM_HOOKS.check_encoded)(&command, &encoded).map_err(Error::Encode)?;
-            version = version.max(S::required_version(&command));
-            on_encoded(command);
-        }
-
-        Ok((Body::Batch(list.finish()), version))
+        let write = self.encode_batch(commands, options)?;
+        Ok(self.handle.submit(write).await?.downcast())
     }
 }

@@ -1,12 +1,13 @@
 //! [`Batcher`], through which concurrent callers share log entries.
 
 use super::client::Client;
+use super::submit::Write;
 use crate::StateMachine;
 use crate::cluster::error::{Error, Outcome};
 use crate::driver::requests::memory_budget::Reservation;
-use crate::handle::{Deadline, Handle, Node};
+use crate::handle::{Deadline, Handle, Node, ProposeOptions};
 use crate::state::command_list::{CommandListBuilder, VARINT_BYTES_MAX};
-use crate::state::envelope::Body;
+use crate::state::envelope::{Body, Dedup};
 use crate::state::reply::{AnyApplied, Applied};
 use bytes::Bytes;
 use holm_raft_core::bug;
@@ -146,7 +147,7 @@ impl<S: StateMachine> Batcher<S> {
     /// As for [`Client::propose`]. An error that one command causes reaches only its caller,
     /// except for [`Error::ReplyLost`], because a session keeps the replies of an entry together.
     pub async fn propose(&self, command: S::Command) -> Result<Applied<S::Reply>, Error> {
-        self.propose_until(self.shared.handle().proposal_deadline(None), command).await
+        self.share_or_submit(command, None).await
     }
 
     /// Like [`propose`](Self::propose), with a custom timeout.
@@ -158,31 +159,28 @@ impl<S: StateMachine> Batcher<S> {
         timeout: Duration,
         command: S::Command,
     ) -> Result<Applied<S::Reply>, Error> {
-        self.propose_until(self.shared.handle().proposal_deadline(Some(timeout)), command).await
+        self.share_or_submit(command, Some(timeout)).await
     }
 
-    async fn propose_until(
+    /// Proposes a command in a shared entry if other callers are waiting, and otherwise alone.
+    async fn share_or_submit(
         &self,
-        deadline: Deadline,
         command: S::Command,
+        timeout: Option<Duration>,
     ) -> Result<Applied<S::Reply>, Error> {
-        let version = S::required_version(&command);
-        let command = self.node().encode(&command)?;
-        self.shared.handle().require_version(version, &deadline).await?;
+        let write = self.node().encode(command, None, ProposeOptions { key: None, timeout })?;
 
         let has_company = self.shared.callers.fetch_add(1, Relaxed) > 0;
         let _call = Call(&self.shared.callers);
         if has_company
-            && self.shared.may_share(&command)
-            && let Some(result) = self.share(command.clone(), &deadline).await
+            && self.shared.may_share(&write)
+            && let Some(result) = self.share(write.body.bytes().clone(), &write.deadline).await
         {
             return result;
         }
 
         // The box keeps the future of the usual case small.
-        let alone =
-            self.shared.client.propose_in_session(deadline, Body::Command(command), version);
-        Box::pin(alone).await.map(AnyApplied::downcast)
+        Ok(Box::pin(self.shared.client.submit(write)).await?.downcast())
     }
 
     /// Queues a command for a shared entry, and waits for its result.
@@ -260,10 +258,12 @@ impl<S: StateMachine> Shared<S> {
         ENTRY_BYTES_MAX.min(self.handle().settings.command_bytes_max)
     }
 
-    /// Whether a command can share an entry. One with fields of a later version might fail it.
-    fn may_share(&self, command: &Bytes) -> bool {
-        (command.len() + VARINT_BYTES_MAX) * COMMANDS_PER_ENTRY_MIN <= self.entry_bytes_max()
-            && !self.handle().has_later_fields(&Body::Command(command.clone()))
+    /// Whether a write can share an entry. One that needs a later version might fail the entry.
+    fn may_share(&self, write: &Write<'_>) -> bool {
+        let bytes = write.body.bytes().len() + VARINT_BYTES_MAX;
+        bytes * COMMANDS_PER_ENTRY_MIN <= self.entry_bytes_max()
+            && self.handle().has_version(write.version)
+            && !self.handle().has_later_fields(&write.body)
     }
 
     fn enqueue<'a>(self: &'a Arc<Self>, waiter: Waiter<S::Reply>) -> Place<'a, S> {
@@ -394,7 +394,7 @@ impl<S: StateMachine> Shared<S> {
             return None;
         }
 
-        match client.propose_in_session(deadline, batch, 0).await {
+        match client.submit(Write::new(batch, Dedup::None, deadline)).await {
             Err(error) if error.outcome() == Outcome::NoEffect => None,
             result => Some(result.map(AnyApplied::downcast)),
         }

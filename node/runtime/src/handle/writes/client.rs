@@ -1,9 +1,10 @@
 //! [`Client`], which provides exactly-once proposals through a client session (Raft thesis §6.3).
 
 use super::client_session::ClientSession;
+use super::submit::{DedupSource, Write};
 use crate::StateMachine;
 use crate::cluster::error::Error;
-use crate::handle::{Deadline, Handle, Node};
+use crate::handle::{Deadline, Handle, Node, ProposeOptions};
 use crate::state::envelope::{Body, Dedup};
 use crate::state::reply::{AnyApplied, Applied};
 use bytes::Bytes;
@@ -56,7 +57,8 @@ impl<S: StateMachine> Client<S> {
     /// After [`Error::ReplyLost`], the command has taken effect. After any other error, the command
     /// never takes effect.
     pub async fn propose(&self, command: S::Command) -> Result<Applied<S::Reply>, Error> {
-        self.propose_until(self.node.handle.proposal_deadline(None), command).await
+        let write = self.node.encode(command, None, ProposeOptions::default())?;
+        Ok(self.submit(write).await?.downcast())
     }
 
     /// Like [`propose`](Self::propose), with a custom timeout.
@@ -68,7 +70,9 @@ impl<S: StateMachine> Client<S> {
         timeout: Duration,
         command: S::Command,
     ) -> Result<Applied<S::Reply>, Error> {
-        self.propose_until(self.node.handle.proposal_deadline(Some(timeout)), command).await
+        let options = ProposeOptions::default().with_timeout(timeout);
+        let write = self.node.encode(command, None, options)?;
+        Ok(self.submit(write).await?.downcast())
     }
 
     /// Like [`Node::propose_batch`], and the batch takes effect at most once despite retries.
@@ -79,20 +83,16 @@ impl<S: StateMachine> Client<S> {
         &self,
         commands: impl IntoIterator<Item = S::Command>,
     ) -> Result<Applied<Vec<S::Reply>>, Error> {
-        let (body, version) = self.node.encode_batch(commands)?;
-        let deadline = self.node.handle.proposal_deadline(None);
-        self.propose_in_session(deadline, body, version).await.map(AnyApplied::downcast)
+        let write = self.node.encode_batch(commands, ProposeOptions::default())?;
+        Ok(self.submit(write).await?.downcast())
     }
 
-    async fn propose_until(
-        &self,
-        deadline: Deadline,
-        command: S::Command,
-    ) -> Result<Applied<S::Reply>, Error> {
-        let version = S::required_version(&command);
-        let command = self.node.encode(&command)?;
-        let output = self.propose_in_session(deadline, Body::Command(command), version).await;
-        output.map(AnyApplied::downcast)
+    /// Submits a write in this client's session.
+    pub(super) fn submit<'a>(
+        &'a self,
+        write: Write<'a>,
+    ) -> impl Future<Output = Result<AnyApplied, Error>> + 'a {
+        self.node.handle.submit(Write { dedup: DedupSource::Session(&self.session), ..write })
     }
 
     pub(super) fn has_session(&self) -> bool {
@@ -104,26 +104,6 @@ impl<S: StateMachine> Client<S> {
         let deadline = self.node.handle.proposal_deadline(None);
         let opening = self.node.handle.open_client_session(&deadline);
         self.session.open_once(&deadline, opening).await.map(drop)
-    }
-
-    /// Proposes `body`, which needs this `version` of the state, under the next sequence number.
-    pub(super) async fn propose_in_session(
-        &self,
-        deadline: Deadline,
-        body: Body,
-        version: u32,
-    ) -> Result<AnyApplied, Error> {
-        self.node.handle.require_version(version, &deadline).await?;
-
-        let open = || self.node.handle.open_client_session(&deadline);
-        let send = |position| {
-            self.node.handle.propose_with_retries(
-                body.clone(),
-                Dedup::InSession(position),
-                &deadline,
-            )
-        };
-        self.session.propose(&deadline, open, send).await
     }
 }
 

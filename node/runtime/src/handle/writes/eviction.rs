@@ -58,7 +58,8 @@ mod tests {
             cluster[node].propose_with(1, options).await.map(|applied| applied.reply)
         };
         assert_eq!((propose(1, "small").await, propose(2, "small").await), (Ok(1), Ok(1)));
-        let key = idempotency_key("large".into(), &cluster[1].encode(&1).unwrap(), u64::MAX);
+        let command = holm_state::codec::to_bytes(&1_i64).unwrap();
+        let key = idempotency_key("large".into(), &command, u64::MAX);
         for node in cluster.nodes() {
             node.handle.system.retries().insert(&key, LogTime(0), vec![0; 64 << 20], Index(1));
         }

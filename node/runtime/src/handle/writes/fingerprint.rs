@@ -13,7 +13,6 @@
 use crate::StateMachine;
 use crate::cluster::error::Error;
 use crate::config::blocking::run_blocking;
-use crate::handle::internals::check_key;
 use crate::handle::member::deadline::Settings;
 use crate::handle::{Deadline, Handle, Node};
 use crate::state::envelope::{Body, Dedup, Fingerprint, IdempotencyKey};
@@ -30,11 +29,36 @@ const BATCH_PREFIX: &[u8] = b"holm batch ";
 /// The largest input that is hashed on the caller's thread, which takes about 0.1 ms.
 const INLINE_DIGEST_BYTES_MAX: usize = 32 << 10;
 
-/// A caller's idempotency key, with the fingerprints that need more than the encoded command.
+/// A caller's idempotency key, with the inputs of its fingerprints.
 pub(crate) struct CallerKey {
-    supplied: Option<Fingerprint>,
+    pub(super) bytes: Bytes,
+    /// The encoded commands, without what may differ between attempts.
+    encoded: Bytes,
     unordered_digest: Option<u64>,
-    bytes: Bytes,
+    /// The first byte of a store command outside `store::Command`, which determines the reply's
+    /// type.
+    extension_tag: Option<u8>,
+}
+
+impl CallerKey {
+    /// Creates the key of a command or a batch, whose encoding is `body`.
+    pub(crate) fn for_commands(bytes: Bytes, commands: &impl Serialize, body: &Body) -> Self {
+        let unordered_digest = digest_if_unordered(commands);
+        Self { bytes, encoded: body.bytes().clone(), unordered_digest, extension_tag: None }
+    }
+
+    /// Creates the key of an encoded store command outside `store::Command`.
+    pub(crate) fn for_extension(bytes: Bytes, encoded: Bytes) -> Self {
+        Self { bytes, extension_tag: Some(encoded[0]), encoded, unordered_digest: None }
+    }
+
+    /// Returns the fingerprint of `body` for a caller who has supplied `hash`.
+    fn supplied(&self, body: &Body, hash: &[u8]) -> Fingerprint {
+        match self.extension_tag {
+            Some(tag) => digest(&[&b"holm extension "[..], &[tag], hash].concat()),
+            None => derive(body, "holm supplied ", hash),
+        }
+    }
 }
 
 impl<S: StateMachine> Node<S> {
@@ -45,103 +69,37 @@ impl<S: StateMachine> Node<S> {
     ///
     /// A retry with the same key and fingerprint gets the original reply. With another fingerprint,
     /// or through a handle that has none, it fails with [`Error::KeyReused`].
+    ///
+    /// With a constant, such as `""`, the key alone identifies a command. If a key is then reused
+    /// by mistake, the second command is skipped, and gets the first reply.
     #[must_use]
     pub fn with_fingerprint(&self, fingerprint: impl AsRef<[u8]>) -> Self {
         let fingerprint = Some(digest(fingerprint.as_ref()));
         let settings = Settings { fingerprint, ..self.handle.settings };
         Handle { settings, ..self.handle.clone() }.into_node()
     }
-
-    /// Like [`with_fingerprint`](Self::with_fingerprint), but the key alone identifies a command.
-    /// If a key is reused by mistake, the second command is skipped, and gets the first reply.
-    #[must_use]
-    pub fn without_fingerprint(&self) -> Self {
-        self.with_fingerprint("")
-    }
 }
 
 impl Handle {
-    /// Validates the caller's `key`, if there is one, and computes those fingerprints of `command`
-    /// that its encoding, `body`, does not determine.
-    pub(crate) fn caller_key(
-        &self,
-        key: Option<Bytes>,
-        command: &impl Serialize,
-        body: &Body,
-    ) -> Result<Option<CallerKey>, Error> {
-        let Some(bytes) = key else { return Ok(None) };
-        check_key(&bytes)?;
-
-        let supplied = self.settings.fingerprint.map(|hash| derive(body, "holm supplied ", &hash));
-        Ok(Some(CallerKey { supplied, unordered_digest: digest_if_unordered(command), bytes }))
-    }
-
-    /// Returns the key with the digest of `body`, and any fingerprint that ignores order, as a
-    /// build of the state version `version` computes them.
-    async fn fingerprints_at(
-        &self,
-        version: u32,
-        body: &Body,
-        key: &CallerKey,
-    ) -> Result<(IdempotencyKey, Option<Fingerprint>), Error> {
-        let (mut input, unordered_digest) = match self.machine.downgrade(body, version) {
-            Downgrade::Encoded(older) => (older.body.bytes().clone(), older.unordered_digest),
-            Downgrade::Unchanged | Downgrade::Lossy => (body.bytes().clone(), key.unordered_digest),
-        };
-        if matches!(body, Body::Batch(_)) {
-            input = [BATCH_PREFIX, &input].concat().into();
-        }
-
-        let unordered =
-            unordered_digest.map(|hash| derive(body, "holm unordered ", &hash.to_le_bytes()));
-        Ok((self.hashed_key(key.bytes.clone(), &input).await?, unordered))
-    }
-
-    /// Returns an idempotency key whose fingerprint is the digest of `input`. A large input is
-    /// hashed on a blocking thread, because the caller's thread may also send the heartbeats.
-    pub(crate) async fn hashed_key(
-        &self,
-        bytes: Bytes,
-        input: &[u8],
-    ) -> Result<IdempotencyKey, Error> {
-        if input.len() <= INLINE_DIGEST_BYTES_MAX {
-            return self.idempotency_key(bytes, input);
-        }
-
-        let key = self.idempotency_key(bytes, &[])?;
-        let input = input.to_vec();
-        let fingerprint = run_blocking(move || digest(&input)).await;
-        Ok(IdempotencyKey { fingerprint, ..key })
-    }
-
-    /// Like `propose_with_retries`, under the caller's idempotency key, if there is one.
-    pub(crate) async fn propose_under_key(
-        &self,
-        body: Body,
-        key: Option<CallerKey>,
-        deadline: &Deadline,
-    ) -> Result<AnyApplied, Error> {
-        match key {
-            None => self.propose_with_retries(body, Dedup::None, deadline).await,
-            // Boxing keeps the future of the usual case small.
-            Some(key) => Box::pin(self.propose_with_fallback(body, key, deadline)).await,
-        }
-    }
-
     /// Proposes a command with its preferred fingerprint, and again with another one if the first
     /// attempt has used that.
-    async fn propose_with_fallback(
+    pub(super) async fn propose_with_key(
         &self,
         body: Body,
-        key: CallerKey,
+        key: &CallerKey,
         deadline: &Deadline,
     ) -> Result<AnyApplied, Error> {
+        let retention = self.retention_ms();
+        let dedup = |fingerprint| {
+            Dedup::Keyed(IdempotencyKey { bytes: key.bytes.clone(), fingerprint, retention })
+        };
+
         // A state without versions saves the lock.
         let version = if self.machine.state_version == 0 { 0 } else { self.system.version() };
-        let (encoded, unordered) = self.fingerprints_at(version, &body, &key).await?;
-        let dedup = |fingerprint| Dedup::Keyed(IdempotencyKey { fingerprint, ..encoded.clone() });
+        let (encoded, unordered) = self.fingerprints_at(version, &body, key).await;
+        let supplied = self.settings.fingerprint.map(|hash| key.supplied(&body, &hash));
 
-        let preferred = key.supplied.or(unordered).unwrap_or(encoded.fingerprint);
+        let preferred = supplied.or(unordered).unwrap_or(encoded);
         match self.propose_with_retries(body.clone(), dedup(preferred), deadline).await {
             Err(Error::KeyReused) => {}
             result => return result,
@@ -149,15 +107,43 @@ impl Handle {
 
         // This member has applied the rejected entry, so it knows the stored fingerprint.
         bug!(EarlierFingerprintRejected => return Err(Error::KeyReused));
-        let stored = self.system.retries().fingerprint_of(&encoded.bytes);
+        let stored = self.system.retries().fingerprint_of(&key.bytes);
         let stored = stored.ok_or(Error::KeyReused)?;
         for version in (0..=self.machine.state_version).rev() {
-            let (encoded, unordered) = self.fingerprints_at(version, &body, &key).await?;
-            if stored == encoded.fingerprint || Some(stored) == unordered {
+            let (encoded, unordered) = self.fingerprints_at(version, &body, key).await;
+            if stored == encoded || Some(stored) == unordered {
                 return self.propose_with_retries(body, dedup(stored), deadline).await;
             }
         }
         Err(Error::KeyReused)
+    }
+
+    /// Returns the digest of the encoded commands, and any fingerprint that ignores order, as a
+    /// build of the state version `version` computes them.
+    async fn fingerprints_at(
+        &self,
+        version: u32,
+        body: &Body,
+        key: &CallerKey,
+    ) -> (Fingerprint, Option<Fingerprint>) {
+        let (mut input, unordered_digest) = match self.machine.downgrade(body, version) {
+            Downgrade::Encoded(older) => (older.body.bytes().clone(), older.unordered_digest),
+            Downgrade::Unchanged | Downgrade::Lossy => (key.encoded.clone(), key.unordered_digest),
+        };
+        if matches!(body, Body::Batch(_)) {
+            input = [BATCH_PREFIX, &input].concat().into();
+        }
+
+        // A large input is hashed elsewhere, because this thread may also send the heartbeats.
+        let encoded = if input.len() <= INLINE_DIGEST_BYTES_MAX {
+            digest(&input)
+        } else {
+            run_blocking(move || digest(&input)).await
+        };
+
+        let unordered =
+            unordered_digest.map(|hash| derive(body, "holm unordered ", &hash.to_le_bytes()));
+        (encoded, unordered)
     }
 }
 
@@ -170,7 +156,7 @@ fn derive(body: &Body, label: &str, hash: &[u8]) -> Fingerprint {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::{Cluster, Counter, TIMEOUT};
+    use crate::testing::{Cluster, Counter};
     use crate::{Applied, ProposeOptions};
     use std::collections::HashSet;
 
@@ -180,10 +166,11 @@ mod tests {
         items: u8,
         encoding: i64,
     ) -> Result<Applied<i64>, Error> {
-        let body = Body::Command(node.encode(&encoding)?);
+        let body = Body::Command(holm_state::codec::to_bytes(&encoding).unwrap());
         let set: HashSet<u8> = (0..items).collect();
-        let key = node.handle.caller_key(Some("key".into()), &set, &body)?;
-        Ok(node.handle.propose_under_key(body, key, &Deadline::new(TIMEOUT)).await?.downcast())
+        let key = CallerKey::for_commands("key".into(), &set, &body);
+        let write = node.handle.new_write(body, 0, Some(key), None)?;
+        Ok(node.handle.submit(write).await?.downcast())
     }
 
     /// Proposes a command with the only fingerprint that earlier releases have.

@@ -5,10 +5,7 @@ use crate::driver::Proposal;
 use crate::driver::requests::memory_budget::Reservation;
 use crate::handle::{Deadline, Effect, Handle};
 use crate::state::envelope::{Body, Dedup};
-use crate::state::replica;
-use crate::state::reply::{AnyApplied, Applied, Proposer, RequestError};
-use crate::state::system::{Command, Reply};
-use bytes::Bytes;
+use crate::state::reply::{AnyApplied, Proposer, RequestError};
 use holm_raft_core::bug;
 use holm_raft_core::limit::Limit;
 use std::sync::Arc;
@@ -18,7 +15,7 @@ impl Handle {
     /// Proposes `body` and retries until the command is applied or the deadline passes. An attempt
     /// with an unknown outcome is retried only if `dedup` guarantees that the command takes effect
     /// at most once.
-    pub(crate) async fn propose_with_retries(
+    pub(super) async fn propose_with_retries(
         &self,
         mut body: Body,
         dedup: Dedup,
@@ -40,7 +37,7 @@ impl Handle {
 
         let command = Arc::new((body, reservation));
         let mut effect = Effect::None;
-        let result = self.attempt_proposal(command, dedup, deadline, &mut effect).await;
+        let result = self.attempt_proposal(command, &dedup, deadline, &mut effect).await;
         let output = result.map_err(|error| deadline.final_error(effect, error))?;
 
         // The store's size now includes the command, so its growth must not count twice.
@@ -53,7 +50,7 @@ impl Handle {
     async fn attempt_proposal(
         &self,
         command: Arc<(Body, Reservation)>,
-        mut dedup: Dedup,
+        mut dedup: &Dedup,
         deadline: &Deadline,
         effect: &mut Effect,
     ) -> Result<AnyApplied, Error> {
@@ -90,7 +87,7 @@ impl Handle {
                 // This attempt had no effect, for example because there was no leader, or because
                 // it was made without knowledge of a revoked token.
                 RequestError::Refused => {}
-                RequestError::Unknown if can_retry(&dedup) => *effect = Effect::Possible,
+                RequestError::Unknown if can_retry(dedup) => *effect = Effect::Possible,
                 // The cache of replies is full. Try once to free space by evicting large replies.
                 RequestError::KeysFull { limit: Limit::IdempotencyBytes }
                 | RequestError::SessionsFull { limit: Limit::SessionBytes } => {
@@ -104,37 +101,7 @@ impl Handle {
             if !self.pause_before_retry(deadline).await {
                 return Err(self.request_error(deadline, failure));
             }
-            bug!(RetryWithoutItsKey => if can_retry(&dedup) { dedup = Dedup::None });
-        }
-    }
-
-    /// Proposes a command for the system state (Holm's own replicated data, such as leases and
-    /// session keys), and waits until this member has applied the command. The command takes effect
-    /// at most once despite retries: unless the command is idempotent, it gets a random idempotency
-    /// key. Dropping the future does not cancel the command.
-    ///
-    /// # Errors
-    /// As for [`propose`](crate::handle::Node::propose).
-    pub(crate) async fn propose_system(&self, command: &Command) -> Result<Applied<Reply>, Error> {
-        let bytes = command.encode();
-        let dedup = if command.is_idempotent() {
-            Dedup::Idempotent
-        } else {
-            let key = [self.entropy.draw().to_le_bytes(), self.entropy.draw().to_le_bytes()];
-            let key = Bytes::copy_from_slice(key.as_flattened());
-            Dedup::Keyed(replica::system_idempotency_key(key, &bytes, self.retention_ms()))
-        };
-
-        let deadline = Deadline::new(self.default_timeout());
-        let body = Body::System(bytes);
-        match self.propose_with_retries(body.clone(), dedup, &deadline).await {
-            // The cluster's table of idempotency keys is full. Clients must not be able to block
-            // system commands that way, so propose the command without a key. An attempt with an
-            // unknown outcome is then not retried.
-            Err(Error::KeysFull { .. }) => {
-                Ok(self.propose_with_retries(body, Dedup::None, &deadline).await?.downcast())
-            }
-            other => Ok(other?.downcast()),
+            bug!(RetryWithoutItsKey => if can_retry(dedup) { dedup = &Dedup::None });
         }
     }
 }

@@ -352,9 +352,10 @@ async fn propose_write(
     options: ProposeOptions,
 ) -> Result<Applied<Reply>, Error> {
     if let Some(change) = write.to_ttl_change() {
+        let transaction = Transaction::from(change);
         let Applied { reply, index } =
-            Box::pin(node.change_keys_fenced(fence, &change, options)).await?;
-        return Ok(Applied { reply: reply.into_put_reply(), index });
+            Box::pin(node.transact(&transaction, fence, options)).await?;
+        return Ok(Applied { reply: reply.changed.into_put_reply(), index });
     }
 
     let Write { key, value, expect, .. } = write;
