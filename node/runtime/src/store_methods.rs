@@ -49,13 +49,14 @@ impl Node<Store> {
 
     /// Proposes a `step`, a command for a courier, and waits until this member has applied the
     /// step. A courier exchanges data with a remote cluster through files, called bundles. A
-    /// [`Step::Request`] is assigned an id.
+    /// [`Step::Request`] is assigned an id. `fence` works as for [`transact`](Self::transact).
     ///
     /// # Errors
-    /// As for [`propose`](Self::propose).
+    /// As for [`transact`](Self::transact).
     pub async fn courier(
         &self,
         step: &remote::Step,
+        fence: Option<Fence>,
         options: ProposeOptions,
     ) -> Result<Applied<Result<StepReply, CourierError>>, Error> {
         bug!(CourierCheckpointsRefused => if matches!(step, Step::Checkpoint { .. }) {
@@ -64,7 +65,7 @@ impl Node<Store> {
         let Step::Request { name, epoch, request } = step else {
             let mut command = encode(step)?;
             bug!(CourierStepTruncated => _ = command.pop());
-            return self.propose_extension(command, None, options).await;
+            return self.propose_extension(command, fence, options).await;
         };
 
         // The cluster's epoch changes with each restore, after which a retry must still match.
@@ -85,7 +86,7 @@ impl Node<Store> {
         let command =
             encode(&Step::RequestWithId { name: name.clone(), epoch: *epoch, id, request })?;
         let key = options.key.map(|key| CallerKey::for_extension(key, fingerprint_input.into()));
-        let write = self.encode_extension(command.into(), None, key, options.timeout)?;
+        let write = self.encode_extension(command.into(), fence, key, options.timeout)?;
         decode_reply(self.handle.submit(write).await?)
     }
 
@@ -147,13 +148,13 @@ mod tests {
         let terms =
             holm_store::courier_state::policy::Policy::new(holm_transport::PublicKey([1; 32]));
         let add = Step::Add { name: "other".into(), terms, drawn: 1, replace: false };
-        node.courier(&add, ProposeOptions::default()).await.unwrap();
+        node.courier(&add, None, ProposeOptions::default()).await.unwrap();
 
         // A restore gives the retry another epoch.
         for (epoch, key, number) in [(5, "a", 1), (6, "a", 1), (6, "b", 2)] {
             let request = remote::Request::Write(remote::Write::default());
             let step = Step::Request { name: "other".into(), epoch, request };
-            let applied = node.courier(&step, ProposeOptions::with_key(key)).await.unwrap();
+            let applied = node.courier(&step, None, ProposeOptions::with_key(key)).await.unwrap();
             assert_eq!(applied.reply, Ok(StepReply::Requested(number)));
         }
     }

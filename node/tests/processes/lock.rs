@@ -41,13 +41,16 @@ fn lock_broken_before_command_ends_is_lost() {
 }
 
 #[test]
-fn holder_of_lost_lock_writes_no_key() {
+fn holder_of_lost_lock_writes_nothing() {
     let cluster = TestCluster::start(1, "");
     let script = r#"
         "$0" kv put k first --idempotency-key once
         cat
         for write in 'put k late' 'renew k --ttl 1s' 'delete k' 'delete --all'; do
             "$0" kv $write 2>&1
+        done
+        for write in 'kv put k late --of far' 'counter add n' 'counter delete n'; do
+            "$0" $write 2>&1
         done
         echo '{"delete": ["k"]}' | "$0" kv apply - 2>&1
         echo '{"key": "k", "text": "late"}' | "$0" kv import 2>&1
@@ -61,7 +64,7 @@ fn holder_of_lost_lock_writes_no_key() {
     break_lock(&cluster);
     drop(holder.0.stdin.take());
     let output = lines.collect::<Vec<_>>().join("\n");
-    assert_eq!(output.matches("the lock `a` is lost").count(), 7, "{output}");
+    assert_eq!(output.matches("the lock `a` is lost").count(), 10, "{output}");
     assert_eq!(cluster.holm(1, "kv get k").ok(), "first");
 
     // A retry is recognized under the next holder's token.

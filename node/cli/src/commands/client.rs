@@ -4,6 +4,7 @@
 mod outcome;
 
 use super::exit::record_write;
+use super::fence::Fence;
 use super::{Consistency, CounterAction, Endpoint, Failure, Output, print, table_cell};
 use crate::client::{
     Access, Client, ClientError, ClientRequest, ClientResponse, ErrorBody, Mode, Retry,
@@ -47,7 +48,8 @@ pub(super) async fn counter(
     client_args: &ClientArgs,
     action: &CounterAction,
 ) -> Result<(), Failure> {
-    let request = match action {
+    let fence = Fence::from_env(client_args.endpoints());
+    let response = match action {
         CounterAction::Add { name, by, key } => {
             let key = key.as_deref().map(parse_idempotency_key).transpose();
             let key = key.map_err(|problem| format!("--key is invalid; {problem}"))?;
@@ -56,13 +58,14 @@ pub(super) async fn counter(
                 .get_or_init(|| WriteKey { flag: "--key", key: client_args.key_or_default(key) });
 
             // This random key is a placeholder, which is replaced by `write_key` on sending.
-            ClientRequest::add(name, *by, Some(random_key()))
+            fence.send(client_args, ClientRequest::add(name, *by, Some(random_key()))).await?
         }
-        CounterAction::Get { name, consistency, .. } => ClientRequest::get(format!(
-            "/v1/counters/{}{}",
-            percent_encode(name),
-            consistency_query(*consistency)
-        )),
+        CounterAction::Get { name, consistency, .. } => {
+            let query = consistency_query(*consistency);
+            let request =
+                ClientRequest::get(format!("/v1/counters/{}{query}", percent_encode(name)));
+            send_request(client_args, &request).await?
+        }
         CounterAction::Delete { name, prefix, all } => {
             let prefix = percent_encode(prefix.as_deref().unwrap_or_default());
             let path = match name {
@@ -71,8 +74,9 @@ pub(super) async fn counter(
             };
             let request = ClientRequest { path, ..ClientRequest::delete("", Some(random_key())) };
 
-            let response: serde_json::Value = fetch_json(client_args, &request).await?;
-            let deleted = response["deleted"].as_u64().ok_or(NOT_HOLM_ERROR)?;
+            let response = fence.send(client_args, request).await?;
+            let body: serde_json::Value = response.json().unwrap_or_default();
+            let deleted = body["deleted"].as_u64().ok_or(NOT_HOLM_ERROR)?;
             return print(format!("{deleted}\n").as_bytes());
         }
         CounterAction::List { prefix, output, .. } => {
@@ -80,7 +84,7 @@ pub(super) async fn counter(
         }
     };
 
-    let value = send_request(client_args, &request).await?.counter().ok_or(NOT_HOLM_ERROR)?;
+    let value = response.counter().ok_or(NOT_HOLM_ERROR)?;
     print(format!("{value}\n").as_bytes())
 }
 

@@ -1,8 +1,9 @@
 //! The variables with which `holm lock` describes its lock to the command, and the [`Fence`] with
-//! which `holm kv` makes a write depend on that lock.
+//! which `holm kv` and `holm counter` make a write depend on that lock.
 
+use super::client::check_outcome;
 use super::kv::with_param;
-use super::{Endpoint, Failure};
+use super::{ClientArgs, Endpoint, Failure};
 use crate::client::{ClientRequest, ClientResponse};
 use axum::http::StatusCode;
 
@@ -25,8 +26,7 @@ pub(super) fn variables(
     ]
 }
 
-/// The lock, if any, without which a write to a key must not take effect.
-#[derive(Default)]
+/// The lock, if any, without which a write must not take effect.
 pub(super) struct Fence {
     lock: Option<Lock>,
 }
@@ -55,7 +55,18 @@ impl Fence {
         Self { lock: endpoints.iter().any(is_used_by_lock).then(lock) }
     }
 
-    /// Makes a write to keys depend on the lock.
+    /// Sends a write that depends on the lock. Converts an error status into a failure.
+    pub(super) async fn send(
+        &self,
+        client_args: &ClientArgs,
+        request: ClientRequest,
+    ) -> Result<ClientResponse, Failure> {
+        let response = client_args.send(&self.apply(request)).await?;
+        self.check(&response)?;
+        check_outcome(response)
+    }
+
+    /// Makes a write depend on the lock.
     pub(super) fn apply(&self, request: ClientRequest) -> ClientRequest {
         let Some(Lock { name, token }) = &self.lock else { return request };
         with_param(with_param(request, "claim", Some(name)), "token", Some(token))

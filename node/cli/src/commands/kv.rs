@@ -8,7 +8,7 @@ mod listing;
 mod scan;
 mod watch;
 
-use super::client::{NOT_HOLM_ERROR, check_outcome, consistency_query, send_request};
+use super::client::{NOT_HOLM_ERROR, consistency_query, send_request};
 use super::fence::Fence;
 use super::input::{name_of, read_limited};
 use super::{ClientArgs, Consistency, Failure, Output, print, print_error, print_raw};
@@ -210,10 +210,8 @@ pub(super) async fn run(
     courier: Option<&str>,
     action: &KvAction,
 ) -> Result<(), Failure> {
-    // A remote cluster applies a write much later, and does not know this cluster's locks.
-    let fence =
-        if courier.is_some() { Fence::default() } else { Fence::from_env(client_args.endpoints()) };
-    let send = |request| send_write(client_args, &fence, with_courier(courier, request));
+    let fence = Fence::from_env(client_args.endpoints());
+    let send = |request| fence.send(client_args, with_courier(courier, request));
 
     check_arguments(courier, action)?;
     match action {
@@ -272,17 +270,6 @@ pub(super) async fn run(
             import::import(client_args, &fence, file, existing).await
         }
     }
-}
-
-/// Sends a write that depends on `fence`. Converts an error status into a failure.
-async fn send_write(
-    client_args: &ClientArgs,
-    fence: &Fence,
-    request: ClientRequest,
-) -> Result<ClientResponse, Failure> {
-    let response = client_args.send(&fence.apply(request)).await?;
-    fence.check(&response)?;
-    check_outcome(response)
 }
 
 /// Refuses an empty key or prefix, and the actions that can't work through a `courier`.

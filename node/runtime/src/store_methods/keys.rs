@@ -50,16 +50,18 @@ impl Node<Store> {
         self.propose_extension(Edit::Renewal(Cow::Borrowed(renewal)).encode(), fence, options).await
     }
 
-    /// Deletes a counter, and returns whether it existed.
+    /// Deletes a counter, and returns whether it existed. `fence` works as for
+    /// [`transact`](Self::transact).
     ///
     /// # Errors
-    /// As for [`propose`](Self::propose).
+    /// As for [`transact`](Self::transact).
     pub async fn delete_counter(
         &self,
         name: &str,
+        fence: Option<Fence>,
         options: ProposeOptions,
     ) -> Result<Applied<bool>, Error> {
-        self.propose_extension(Edit::DeleteCounter(name.into()).encode(), None, options).await
+        self.propose_extension(Edit::DeleteCounter(name.into()).encode(), fence, options).await
     }
 
     /// Deletes all counters whose names start with `prefix`, and returns their number.
@@ -69,8 +71,9 @@ impl Node<Store> {
     pub async fn delete_counters(
         &self,
         prefix: &str,
+        fence: Option<Fence>,
         options: ProposeOptions,
     ) -> Result<Applied<u64>, Error> {
-        self.propose_extension(Edit::DeleteCounters(prefix.into()).encode(), None, options).await
+        self.propose_extension(Edit::DeleteCounters(prefix.into()).encode(), fence, options).await
     }
 }

@@ -66,14 +66,14 @@ async fn write_in_every_way(node: &Node<Store>) {
 
     node.transact(&Transaction::delete_prefix("p"), None, key("transaction")).await.unwrap();
     node.renew_key(&Renewal::new("k", 5), Some(fence()), key("renewal")).await.unwrap();
-    node.delete_counter("n", key("counter")).await.unwrap();
-    node.delete_counters("n", key("counters")).await.unwrap();
+    node.delete_counter("n", None, key("counter")).await.unwrap();
+    node.delete_counters("n", None, key("counters")).await.unwrap();
 
     let remove = Step::Remove { name: "other".into(), force: false };
-    node.courier(&remove, key("courier's step")).await.unwrap();
+    node.courier(&remove, None, key("courier's step")).await.unwrap();
     let request = Request::Write(<_>::default());
     let request = Step::Request { name: "other".into(), epoch: 7, request };
-    node.courier(&request, key("courier's request")).await.unwrap();
+    node.courier(&request, None, key("courier's request")).await.unwrap();
     claim.release().await.unwrap();
 }
 

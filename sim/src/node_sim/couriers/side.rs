@@ -226,7 +226,9 @@ impl Side {
     }
 
     async fn propose(&self, step: remote::Step) -> Result<StepReply, CourierError> {
-        self.retry_until_ok(async |node, options| node.courier(&step, options).await).await.reply
+        self.retry_until_ok(async |node, options| node.courier(&step, None, options).await)
+            .await
+            .reply
     }
 
     /// Proposes a courier command, such as the import of a chunk, and checks the resulting state
@@ -498,7 +500,7 @@ impl Side {
         let key = Some(key.to_owned().into());
 
         self.retry_until_ok(async |node, options| {
-            match node.courier(&step, ProposeOptions { key: key.clone(), ..options }).await {
+            match node.courier(&step, None, ProposeOptions { key: key.clone(), ..options }).await {
                 Err(Error::KeyReused) => Ok(None),
                 other => other.map(|applied| Some(applied.reply)),
             }

@@ -208,8 +208,10 @@ async fn propose(
             node.transact(transaction, fence, options).await.map(convert)
         }
         Write::Renewal(renewal) => node.renew_key(renewal, fence, options).await.map(convert),
-        Write::DeleteCounter(name) => node.delete_counter(name, options).await.map(count),
-        Write::DeleteCounters(prefix) => node.delete_counters(prefix, options).await.map(count),
+        Write::DeleteCounter(name) => node.delete_counter(name, None, options).await.map(count),
+        Write::DeleteCounters(prefix) => {
+            node.delete_counters(prefix, None, options).await.map(count)
+        }
     }
 }
 

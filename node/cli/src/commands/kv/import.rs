@@ -1,7 +1,7 @@
 //! `holm kv import`: validates a whole export, then writes its keys in batches.
 
 use super::export_file::Reader;
-use super::{send_write, write_request};
+use super::write_request;
 use crate::client::ClientRequest;
 use crate::commands::client::{NOT_HOLM_ERROR, check_status};
 use crate::commands::courier::pluralize;
@@ -241,7 +241,7 @@ impl Importer<'_> {
     /// Sends a write. Returns the conflict if an existing key has prevented it.
     async fn send(&self, request: ClientRequest) -> Result<Option<Conflict>, Failure> {
         if self.existing == Existing::Overwrite {
-            send_write(self.client_args, self.fence, request).await?;
+            self.fence.send(self.client_args, request).await?;
             return Ok(None);
         }
 

@@ -1,5 +1,6 @@
 //! The handlers of `/v1/counters` and `/v1/counters/{name}`.
 
+use super::keys::propose_command;
 use crate::http::headers::CommonHeaders;
 use crate::http::idempotency::IdempotencyKey;
 use crate::http::input::{BodyInput, PathInput, Query};
@@ -33,11 +34,12 @@ pub(crate) async fn add(
     body: BodyInput,
 ) -> Result<Response, Problem> {
     let name = input::path_name(path, NAME_BYTES_MAX)?;
-    let query = Query::parse(query.as_deref(), &["add", "timeout_ms"])?;
+    let query = Query::parse(query.as_deref(), &["add", "claim", "token", "timeout_ms"])?;
     let by = query.add()?;
     let options = write_options(&query, &headers, body)?;
 
-    let applied = app.store().propose_with(Command::Add { name, by }, options).await;
+    let command = Command::Add { name, by };
+    let applied = propose_command(app.store(), command, query.fence()?, options).await;
     let applied = applied.map_err(|error| Problem::from_write_error(&error))?;
     match applied.reply {
         Reply::Added { value } => {
@@ -66,9 +68,9 @@ pub(crate) async fn delete(
     body: BodyInput,
 ) -> Result<Response, Problem> {
     let name = input::path_name(path, NAME_BYTES_MAX)?;
-    let query = Query::parse(query.as_deref(), &["timeout_ms"])?;
+    let query = Query::parse(query.as_deref(), &["claim", "token", "timeout_ms"])?;
     let options = write_options(&query, &headers, body)?;
-    deletion_response(app.store().delete_counter(&name, options).await)
+    deletion_response(app.store().delete_counter(&name, query.fence()?, options).await)
 }
 
 /// Handles `DELETE /v1/counters`: atomically deletes all counters that start with `prefix`.
@@ -79,7 +81,7 @@ pub(crate) async fn delete_prefix(
     headers: CommonHeaders,
     body: BodyInput,
 ) -> Result<Response, Problem> {
-    let query = Query::parse(query.as_deref(), &["prefix", "all", "timeout_ms"])?;
+    let query = Query::parse(query.as_deref(), &["prefix", "all", "claim", "token", "timeout_ms"])?;
     let prefix = query.prefix()?;
     if prefix.is_empty() && !query.flag("all")? {
         let hint = "specify a prefix, or add all=true to delete all counters";
@@ -88,7 +90,7 @@ pub(crate) async fn delete_prefix(
     grant.check_name(prefix)?;
 
     let options = write_options(&query, &headers, body)?;
-    deletion_response(app.store().delete_counters(prefix, options).await)
+    deletion_response(app.store().delete_counters(prefix, query.fence()?, options).await)
 }
 
 /// Returns the options of a write, which may have neither a body nor conditional headers.

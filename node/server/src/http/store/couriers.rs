@@ -23,6 +23,7 @@ use axum::http::StatusCode;
 use axum::response::Response;
 use holm_runtime::courier::{CourierError, Outcome, Policy, Step, StepReply, Summary};
 use holm_runtime::handle::NodeInternals;
+use holm_runtime::rendezvous::Fence;
 use holm_runtime::store::remote::{RemoteReply, Request};
 use holm_runtime::store::{Changed, Reply, Store, remote};
 use holm_runtime::{Applied, Node, ProposeOptions, ReadOptions};
@@ -174,7 +175,7 @@ async fn propose_and_respond(
     command: &remote::Step,
     key: Option<IdempotencyKey>,
 ) -> Result<Response, Problem> {
-    let index = propose(node, command, key).await?.index;
+    let index = propose(node, command, None, key).await?.index;
     Ok(json_response(StatusCode::OK, &json!({ "index": index.0 })))
 }
 
@@ -183,10 +184,11 @@ async fn propose_and_respond(
 async fn propose(
     node: &Node<Store>,
     command: &remote::Step,
+    fence: Option<Fence>,
     key: Option<IdempotencyKey>,
 ) -> Result<Applied<StepReply>, Problem> {
     let key = key.map(IdempotencyKey::into_bare);
-    let applied = node.courier(command, ProposeOptions { key, timeout: None }).await;
+    let applied = node.courier(command, fence, ProposeOptions { key, timeout: None }).await;
     let Applied { reply, index } = applied.map_err(|error| Problem::from_write_error(&error))?;
     Ok(Applied { reply: reply?, index })
 }
@@ -265,18 +267,19 @@ pub(super) async fn enqueue(
     query: &Query,
     headers: &CommonHeaders,
 ) -> Result<Response, Problem> {
-    // `fence()` parses the `claim` and `token` parameters, which make a write depend on a lease.
-    if query.fence()?.is_some() || conditions::reject_conditional_headers(headers).is_err() {
-        let detail = "a write through a courier can't use claim, If-Match or If-None-Match";
+    if conditions::reject_conditional_headers(headers).is_err() {
+        let detail = "a write through a courier can't use If-Match or If-None-Match";
         return Err(Problem::bad_request(detail, "use expect, with the remote cluster's revision"));
     }
 
+    // The remote cluster applies requests in order, so it suffices to fence their queueing.
+    let fence = query.fence()?;
     let node = app.store_with_timeout(query.timeout()?);
     let key = IdempotencyKey::from_headers(headers)?;
 
     // The request is tagged with this cluster's epoch, which changes with each recovery or restore.
     let command = Step::Request { name, epoch: read_epoch(&node).await?, request };
-    match propose(&node, &command, key).await?.reply {
+    match propose(&node, &command, fence, key).await?.reply {
         StepReply::Requested(number) => {
             Ok(json_response(StatusCode::ACCEPTED, &json!({ "request": number })))
         }

@@ -363,7 +363,16 @@ async fn propose_write(
         Some(value) => Command::Put { key, value, expect },
         None => Command::Delete { key, expect },
     };
+    propose_command(node, command, fence, options).await
+}
 
+/// Proposes `command`. With a `fence`, it applies only while that claim is valid.
+pub(super) async fn propose_command(
+    node: &Node<Store>,
+    command: Command,
+    fence: Option<Fence>,
+    options: ProposeOptions,
+) -> Result<Applied<Reply>, Error> {
     let Some(fence) = fence else { return node.propose_with(command, options).await };
     Box::pin(node.propose_fenced(fence, command, options)).await.map_err(|error| match error {
         ClaimError::Node(error) => error,

@@ -272,3 +272,31 @@ async fn claim_retry_finds_itself_on_any_member() {
         assert_eq!(claim(&api(id), None).await.status, 409);
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn counters_and_remote_writes_apply_only_under_a_valid_claim() {
+    let router = super::couriers::side().await;
+    let claim = send(&router, "PUT", "/v1/claims/k?time_ms=60000", "").await;
+    let fence = format!("claim=k&token={}", claim.json()["token"]);
+    let writes = [
+        ("DELETE", "/v1/counters/n?", "", 200),
+        ("DELETE", "/v1/counters?prefix=n&", "", 200),
+        ("POST", "/v1/counters/n?", "", 200),
+        ("PUT", "/v1/kv/in?of=other&", "", 202),
+        ("DELETE", "/v1/kv/in?of=other&", "", 202),
+        ("POST", "/v1/kv?of=other&", r#"{"delete":["in"]}"#, 202),
+    ];
+    for (method, uri, body, status) in writes {
+        let response = send(&router, method, &format!("{uri}{fence}"), body).await;
+        assert_eq!(response.status, status, "{method} {uri}");
+    }
+
+    send(&router, "DELETE", &uri_of(&claim), "").await;
+    for (method, uri, body, _) in writes {
+        let response = send(&router, method, &format!("{uri}{fence}"), body).await;
+        assert_eq!(response.status, 412, "{method} {uri}");
+    }
+
+    assert_eq!(send(&router, "GET", "/v1/counters/n", "").await.json()["value"], 1);
+    assert_eq!(send(&router, "PUT", "/v1/kv/in?of=other", "").await.json()["request"], 4);
+}

@@ -161,7 +161,6 @@ async fn remote_response_matches_direct_response() {
         assert_eq!((&response["status"], &response["body"]), (&json!(remote.status), &body));
         assert_eq!(response, listed["requests"][number - 1]);
     }
-    assert_eq!(send(&plant, "PUT", "/v1/kv/in?of=other&claim=k&token=1", "").await.status, 400);
 }
 
 #[tokio::test(start_paused = true)]

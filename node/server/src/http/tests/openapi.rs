@@ -233,6 +233,9 @@ async fn stateful_statuses(nodes: &Nodes, path: &str, method: &str) -> BTreeSet<
         statuses.insert(send(&router, method, &max_add, "").await.status);
         statuses.insert(send(&router, method, "/v1/counters/n", "").await.status);
     }
+    if path == "/v1/counters/{name}" && method != "GET" {
+        statuses.insert(send(&router, method, "/v1/counters/n?claim=k&token=1", "").await.status);
+    }
     if (method, path) == ("POST", "/v1/session-keys") {
         statuses.insert(send(&leader_api().await, method, path, "").await.status);
     }

@@ -117,7 +117,8 @@ async fn contents_with_checkpoint(
         // `checkpoint` adds the random id to `contents`, and returns the command that stores the id
         // in the replicated state. `node.courier` proposes that command.
         let command = contents.checkpoint(node.random());
-        match node.courier(&command, ProposeOptions::default()).await.map(|applied| applied.reply) {
+        let applied = node.courier(&command, None, ProposeOptions::default()).await;
+        match applied.map(|applied| applied.reply) {
             Ok(Ok(_)) => return Ok(contents),
             // A concurrent export committed its checkpoint first, so `contents` is outdated. Retry.
             Ok(Err(CourierError::ConcurrentPack)) => {}
@@ -183,7 +184,7 @@ pub(in crate::http) async fn import(
     // history, and `force` is the `--force` flag of `holm courier import`.
     let epoch = read_epoch(&node).await?;
     let command = Step::TakeChecked { epoch, delivery, history, force, now_ms: now_ms() };
-    let applied = node.courier(&command, ProposeOptions::default()).await;
+    let applied = node.courier(&command, None, ProposeOptions::default()).await;
     match applied.map_err(|error| Problem::from_write_error(&error))?.reply? {
         StepReply::Taken(summary) => Ok(json_response(StatusCode::OK, &summary)),
         other => Err(unexpected_reply(&other)),
