@@ -109,8 +109,8 @@ impl DriverHandle {
 pub(crate) type ReplicaFactory =
     Box<dyn FnOnce(Arc<system::SharedState>) -> Box<dyn AnyReplica> + Send>;
 
-/// Opens the storage, starts the transport, and spawns the driver. `own` is what the member
-/// declares to its peers.
+/// Opens the storage, starts the transport, and spawns the driver. `config` must be valid. `own` is
+/// what the member declares to its peers.
 pub(crate) async fn start(
     config: Config,
     env: Environment,
@@ -148,7 +148,6 @@ pub(super) async fn open(
     make_replica: ReplicaFactory,
     stopped: watch::Receiver<Option<Stop>>,
 ) -> Result<(Driver, DriverHandle), OpenError> {
-    config.check().map_err(OpenError::Config)?;
     let metrics = Arc::<MetricsRecorder>::default();
     let (storage, repair_links) = open_or_repair(&mut config, &env, &metrics, &progress).await?;
     if policy.start_mode(config.start) == StartMode::Bootstrap {
