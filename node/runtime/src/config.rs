@@ -280,13 +280,19 @@ impl Config {
             node,
             topology,
             security,
+
+            // Links
             session_secrets: None,
             listen: None,
             proxy: None,
+
+            // Storage and start
             storage: Storage::Memory,
             allow_memory_majority: false,
             start: Start::Join,
             directory: None,
+
+            // Timeouts and elections
             tick: Self::DEFAULT_TICK,
             election_ticks: 15,
             heartbeat_ticks: 3,
@@ -294,15 +300,23 @@ impl Config {
             priority: Raft::DEFAULT_PRIORITY,
             request_timeout: Self::DEFAULT_REQUEST_TIMEOUT,
             idempotency_retention: Duration::from_secs(600),
+
+            // Snapshots
             snapshot_entries: 50_000,
             snapshot_log_bytes: 64 << 20,
             snapshot_chunk_bytes: 256 << 10,
+
+            // Bandwidth between members
             frame_bytes_max: 128 << 10,
             snapshot_bytes_per_second: None,
             relay_bytes_per_second: 16 << 20,
             relay_queue_bytes_max: 4 << 20,
+
+            // The log
             segment_bytes: 64 << 20,
             verify_log: VerifyLog::All,
+
+            // Limits on requests
             command_bytes_max: 4 << 20,
             waiting_requests_max: 16_384,
             waiting_bytes_max: 64 << 20,
