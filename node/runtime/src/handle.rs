@@ -101,8 +101,12 @@ use tokio::sync::watch;
 /// let retry = nodes[1].propose_with(add(), options).await?;
 /// assert_eq!(retry.index, first.index);
 ///
-/// // A linearizable read on a third member sees the write.
-/// assert_eq!(nodes[2].read(|store| store.counter("orders")).await?, 1);
+/// // The commands of a batch share one log entry, and each has its own reply.
+/// let batch = nodes[0].propose_batch([add(), add()]).await?;
+/// assert_eq!(batch.reply.len(), 2);
+///
+/// // A linearizable read on a third member sees all writes.
+/// assert_eq!(nodes[2].read(|store| store.counter("orders")).await?, 3);
 ///
 /// for node in nodes {
 ///     node.shutdown().await;
@@ -117,7 +121,7 @@ pub struct Node<S: StateMachine> {
 
 impl<S: StateMachine> fmt::Debug for Node<S> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Node").field("id", &self.id()).finish_non_exhaustive()
+        f.debug_struct("Node").field("id", &self.handle.id()).finish_non_exhaustive()
     }
 }
 
@@ -181,7 +185,7 @@ impl<S: StateMachine> Node<S> {
         command: S::Command,
         options: ProposeOptions,
     ) -> Result<Applied<S::Reply>, Error> {
-        let write = self.encode(command, None, options)?;
+        let write = self.handle.encode::<S>(command, None, options)?;
         Ok(self.handle.submit(write).await?.downcast())
     }
 

@@ -5,7 +5,7 @@ mod keys;
 
 use crate::cluster::error::Error;
 use crate::handle::writes::fingerprint::CallerKey;
-use crate::handle::{Node, NodeBuilder, ProposeOptions, Write, check_size};
+use crate::handle::{Handle, Node, NodeBuilder, ProposeOptions, Write, check_size};
 use crate::state::envelope::Body;
 use crate::state::reply::{AnyApplied, Applied};
 use crate::state::system::claims::Fence;
@@ -16,8 +16,10 @@ use holm_state::digest::digest;
 use holm_state::extension::Extension;
 use holm_store::courier_state::error::CourierError;
 use holm_store::courier_state::{Step, StepReply};
-use holm_store::store::{Change, Changed, Store, remote, upgrade};
+use holm_store::store::edit::Edit;
+use holm_store::store::{Change, Changed, Store, Transaction, TransactionReply, remote, upgrade};
 use serde::de::DeserializeOwned;
+use std::borrow::Cow;
 use std::time::Duration;
 
 impl NodeBuilder<Store> {
@@ -44,7 +46,7 @@ impl Node<Store> {
         change: &Change,
         options: ProposeOptions,
     ) -> Result<Applied<Changed>, Error> {
-        self.propose_extension(change.encode(), None, options).await
+        self.handle.propose_extension(change.encode(), None, options).await
     }
 
     /// Proposes a `step`, a command for a courier, and waits until this member has applied the
@@ -54,6 +56,37 @@ impl Node<Store> {
     /// # Errors
     /// As for [`transact`](Self::transact).
     pub async fn courier(
+        &self,
+        step: &remote::Step,
+        fence: Option<Fence>,
+        options: ProposeOptions,
+    ) -> Result<Applied<Result<StepReply, CourierError>>, Error> {
+        self.handle.propose_step(step, fence, options).await
+    }
+}
+
+impl Handle {
+    /// Implements [`Node::transact`].
+    pub(crate) async fn transact(
+        &self,
+        transaction: &Transaction,
+        fence: Option<Fence>,
+        options: ProposeOptions,
+    ) -> Result<Applied<TransactionReply>, Error> {
+        // A plain change is encoded as by `change_keys`, so that each method can retry the other.
+        if transaction.delete_prefixes.is_empty() && transaction.keep_ttl.is_empty() {
+            let change = transaction.change.encode();
+            let Applied { reply, index } =
+                self.propose_extension::<Changed>(change, fence, options).await?;
+            return Ok(Applied { reply: reply.into(), index });
+        }
+
+        let edit = Edit::Transaction(Cow::Borrowed(transaction)).encode();
+        self.propose_extension(edit, fence, options).await
+    }
+
+    /// Implements [`Node::courier`].
+    pub(crate) async fn propose_step(
         &self,
         step: &remote::Step,
         fence: Option<Fence>,
@@ -87,12 +120,12 @@ impl Node<Store> {
             encode(&Step::RequestWithId { name: name.clone(), epoch: *epoch, id, request })?;
         let key = options.key.map(|key| CallerKey::for_extension(key, fingerprint_input.into()));
         let write = self.encode_extension(command.into(), fence, key, options.timeout)?;
-        decode_reply(self.handle.submit(write).await?)
+        decode_reply(self.submit(write).await?)
     }
 
     /// Proposes an encoded command of an extension (a numbered group of store commands), and
     /// decodes the reply. With a `fence`, the command is applied only while that claim is valid.
-    async fn propose_extension<R: DeserializeOwned>(
+    pub(crate) async fn propose_extension<R: DeserializeOwned>(
         &self,
         command: Vec<u8>,
         fence: Option<Fence>,
@@ -101,7 +134,7 @@ impl Node<Store> {
         let command = Bytes::from(command);
         let key = options.key.map(|key| CallerKey::for_extension(key, command.clone()));
         let write = self.encode_extension(command, fence, key, options.timeout)?;
-        decode_reply(self.handle.submit(write).await?)
+        decode_reply(self.submit(write).await?)
     }
 
     /// Like [`encode`](Self::encode), for an encoded command of an extension.
@@ -112,16 +145,16 @@ impl Node<Store> {
         key: Option<CallerKey>,
         timeout: Option<Duration>,
     ) -> Result<Write<'static>, Error> {
-        check_size("a change", command.len(), self.handle.settings.command_bytes_max)?;
+        check_size("a change", command.len(), self.settings.command_bytes_max)?;
 
         // The first such entry also selects the format of snapshots, and the couriers' rules.
-        if self.handle.system.extension() < Extension::AUTOMATIC as u8 {
+        if self.system.extension() < Extension::AUTOMATIC as u8 {
             command = upgrade::encode(&command).into();
         }
 
         bug!(StoreCommandTruncated => command.truncate(command.len() - 1));
         bug!(StoreOmitsFence => fence = None);
-        self.handle.new_write(Body::command(command, fence), 0, key, timeout)
+        self.new_write(Body::command(command, fence), 0, key, timeout)
     }
 }
 

@@ -216,8 +216,7 @@ impl<S: StateMachine> Node<S> {
         command: S::Command,
         options: ProposeOptions,
     ) -> Result<Applied<S::Reply>, ClaimError> {
-        let write = self.encode(command, Some(fence), options)?;
-        Ok(self.handle.submit(write).await.map_err(ClaimError::of_fenced_write)?.downcast())
+        self.handle.propose_fenced::<S>(fence, command, options).await
     }
 
     /// Returns the member that holds the claim (lease) on a key, according to this member's applied
@@ -246,6 +245,17 @@ impl Handle {
             duration_ms: claim.duration_ms,
             lease: Arc::clone(&claim.lease),
         }
+    }
+
+    /// Implements [`Node::propose_fenced`]. `S` is the member's state machine.
+    pub(crate) async fn propose_fenced<S: StateMachine>(
+        &self,
+        fence: Fence,
+        command: S::Command,
+        options: ProposeOptions,
+    ) -> Result<Applied<S::Reply>, ClaimError> {
+        let write = self.encode::<S>(command, Some(fence), options)?;
+        Ok(self.submit(write).await.map_err(ClaimError::of_fenced_write)?.downcast())
     }
 
     /// Implements [`Node::holder`].
@@ -330,7 +340,7 @@ impl<S: StateMachine> Claim<S> {
     /// Returns the id of the member that holds the claim.
     #[must_use]
     pub const fn member(&self) -> u64 {
-        self.node.id()
+        self.node.handle.id()
     }
 
     /// Returns the duration that was requested for the claim.
@@ -462,7 +472,8 @@ impl<S: StateMachine> Claim<S> {
             return Err(ClaimError::Lost);
         }
 
-        self.node.propose_fenced(self.fence.clone(), command, ProposeOptions::default()).await
+        let fence = self.fence.clone();
+        self.node.handle.propose_fenced::<S>(fence, command, ProposeOptions::default()).await
     }
 }
 

@@ -5,7 +5,7 @@ use crate::handle::{Node, ProposeOptions};
 use crate::state::reply::Applied;
 use crate::state::system::claims::Fence;
 use holm_store::store::edit::Edit;
-use holm_store::store::{Changed, Renewal, RenewalReply, Store, Transaction, TransactionReply};
+use holm_store::store::{Renewal, RenewalReply, Store, Transaction, TransactionReply};
 use std::borrow::Cow;
 
 impl Node<Store> {
@@ -20,20 +20,7 @@ impl Node<Store> {
         fence: Option<Fence>,
         options: ProposeOptions,
     ) -> Result<Applied<TransactionReply>, Error> {
-        // A plain change is encoded as by `change_keys`, so that each method can retry the other.
-        if transaction.delete_prefixes.is_empty() && transaction.keep_ttl.is_empty() {
-            let change = transaction.change.encode();
-            let Applied { reply, index } =
-                self.propose_extension::<Changed>(change, fence, options).await?;
-            return Ok(Applied { reply: reply.into(), index });
-        }
-
-        self.propose_extension(
-            Edit::Transaction(Cow::Borrowed(transaction)).encode(),
-            fence,
-            options,
-        )
-        .await
+        self.handle.transact(transaction, fence, options).await
     }
 
     /// Restarts a key's TTL without changing the key's value or revision. `fence` works as for
@@ -47,7 +34,8 @@ impl Node<Store> {
         fence: Option<Fence>,
         options: ProposeOptions,
     ) -> Result<Applied<RenewalReply>, Error> {
-        self.propose_extension(Edit::Renewal(Cow::Borrowed(renewal)).encode(), fence, options).await
+        let edit = Edit::Renewal(Cow::Borrowed(renewal));
+        self.handle.propose_extension(edit.encode(), fence, options).await
     }
 
     /// Deletes a counter, and returns whether it existed. `fence` works as for
@@ -61,7 +49,8 @@ impl Node<Store> {
         fence: Option<Fence>,
         options: ProposeOptions,
     ) -> Result<Applied<bool>, Error> {
-        self.propose_extension(Edit::DeleteCounter(name.into()).encode(), fence, options).await
+        let edit = Edit::DeleteCounter(name.into());
+        self.handle.propose_extension(edit.encode(), fence, options).await
     }
 
     /// Deletes all counters whose names start with `prefix`, and returns their number.
@@ -74,6 +63,7 @@ impl Node<Store> {
         fence: Option<Fence>,
         options: ProposeOptions,
     ) -> Result<Applied<u64>, Error> {
-        self.propose_extension(Edit::DeleteCounters(prefix.into()).encode(), fence, options).await
+        let edit = Edit::DeleteCounters(prefix.into());
+        self.handle.propose_extension(edit.encode(), fence, options).await
     }
 }

@@ -60,7 +60,7 @@ type HandlerFuture = Pin<Box<dyn Future<Output = StateResult<()>> + Send>>;
 
 /// The state of one call of [`Node::deliver`].
 pub(crate) struct Delivery<S: StateMachine, E> {
-    node: Node<S>,
+    node: Handle,
     /// With a budget of its own, delivery can't be starved of watches by subscribers.
     watch_budget: Arc<MemoryBudget>,
     select: Selector<S, E>,
@@ -79,7 +79,7 @@ impl<S: StateMachine, E: Clone + Send + Sync + 'static> Delivery<S, E> {
         mut handler: impl FnMut(Batch<E>) -> F + Send + 'static,
     ) -> Self {
         Self {
-            node: node.clone().into_node(),
+            node: node.clone(),
             watch_budget: MemoryBudget::new(Limit::Watches, 1),
             select: outbox_selector(node, select),
             acknowledgement: Box::new(acknowledge),
@@ -92,8 +92,8 @@ impl<S: StateMachine, E: Clone + Send + Sync + 'static> Delivery<S, E> {
     /// Delivers events whenever the member leads, until it has stopped.
     pub(crate) async fn run(mut self) -> Stop {
         // Only a witness and a stopped member can never lead.
-        while let Ok(leadership) = self.node.lead().await {
-            let progress = Progress::register(&self.node.handle.report, type_name::<E>());
+        while let Ok(leadership) = Leadership::wait(&self.node).await {
+            let progress = Progress::register(&self.node.report, type_name::<E>());
             let reporting = self.report_backlog(&progress);
             tokio::select! {
                 biased;
@@ -114,7 +114,7 @@ impl<S: StateMachine, E: Clone + Send + Sync + 'static> Delivery<S, E> {
         let select = Arc::clone(&self.select);
         let mut previous = None;
         let budget = MemoryBudget::new(Limit::Watches, 1);
-        let watch = Watch::new(&self.node.handle, &budget, move |state: &S| {
+        let watch = Watch::new(&self.node, &budget, move |state: &S| {
             let outbox = select(state);
             let backlog = (acknowledged(&outbox), outbox.pending());
             (previous.replace(backlog) != Some(backlog)).then_some(backlog)
@@ -168,7 +168,7 @@ impl<S: StateMachine, E: Clone + Send + Sync + 'static> Delivery<S, E> {
     /// Waits for up to `count` unacknowledged events after the position `delivered`.
     async fn wait_for_batch(&mut self, delivered: u64, count: usize) -> Option<Batch<E>> {
         let select = Arc::clone(&self.select);
-        let watch = Watch::new(&self.node.handle, &self.watch_budget, move |state: &S| {
+        let watch = Watch::new(&self.node, &self.watch_budget, move |state: &S| {
             let outbox = select(state);
             (outbox.pending() > 0).then_some(outbox)
         });

@@ -48,7 +48,7 @@ pub async fn propose<S: StateMachine>(
     timeout: Option<Duration>,
 ) -> Result<Served<S::Reply>, Error> {
     // The log gets this build's own encoding, never the client's bytes.
-    let write = node.encode(command, None, ProposeOptions { key: None, timeout })?;
+    let write = node.handle.encode::<S>(command, None, ProposeOptions { key: None, timeout })?;
 
     // A restore or a recovery may have lost a session's replies, so it ends the session.
     let SessionPosition { session, number, acknowledged } = position;
@@ -72,7 +72,7 @@ pub async fn query<S: StateMachine, R: Send + 'static>(
 ) -> Result<Served<R>, Error> {
     let mut options = ReadOptions { timeout, ..ReadOptions::default() };
     bug!(RemoteQueryServedLocally => options.consistency = crate::Consistency::Local);
-    let result = node.read_with(options, read).await?;
+    let result = node.handle.read_with(options, read).await?;
     let history = require_continuation(own_history(&node.handle), expected)?;
     Ok(Served { history, index: result.index, value: result.value })
 }

@@ -22,23 +22,6 @@ impl<S: StateMachine> Node<S> {
     ///
     /// Dropping the future does not cancel the batch.
     ///
-    /// ```
-    /// # extern crate holm_runtime as holm;
-    /// use holm::store::{Command, Store};
-    /// use holm::{Config, Node};
-    ///
-    /// # #[tokio::main(flavor = "current_thread")]
-    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    /// let config = Config::local_cluster(1).await?.remove(0);
-    /// let node = Node::open(config, Store::default()).await?;
-    /// let add = |by| Command::Add { name: "orders".into(), by };
-    /// let applied = node.propose_batch([add(1), add(2), add(3)]).await?;
-    /// assert_eq!(applied.reply.len(), 3);
-    /// assert_eq!(node.read(|store| store.counter("orders")).await?, 6);
-    /// # Ok(())
-    /// # }
-    /// ```
-    ///
     /// # Errors
     /// [`Error::TooLarge`] if the encoded commands and their lengths together exceed
     /// [`command_bytes_max`](crate::Config::command_bytes_max), or as for
@@ -60,7 +43,7 @@ impl<S: StateMachine> Node<S> {
         commands: impl IntoIterator<Item = S::Command>,
         options: ProposeOptions,
     ) -> Result<Applied<Vec<S::Reply>>, Error> {
-        let write = self.encode_batch(commands, options)?;
+        let write = self.handle.encode_batch::<S>(commands, options)?;
         Ok(self.handle.submit(write).await?.downcast())
     }
 }

@@ -113,7 +113,7 @@ impl<S: StateMachine> Clone for Batcher<S> {
 
 impl<S: StateMachine> fmt::Debug for Batcher<S> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Batcher").field("node", &self.node().id()).finish_non_exhaustive()
+        f.debug_struct("Batcher").field("node", &self.shared.handle().id()).finish_non_exhaustive()
     }
 }
 
@@ -122,17 +122,17 @@ impl<S: StateMachine> Node<S> {
     /// concurrent callers, because they share log entries.
     #[must_use]
     pub fn batcher(&self) -> Batcher<S> {
-        let queue = Queue { waiters: BTreeMap::new(), next_number: 0, has_task: false };
-        let shared = Shared {
-            client: self.client(),
-            callers: AtomicUsize::new(0),
-            queue: Mutex::new(queue),
-        };
-        Batcher { shared: Arc::new(shared) }
+        Batcher::new(self.client())
     }
 }
 
 impl<S: StateMachine> Batcher<S> {
+    pub(crate) fn new(client: Client<S>) -> Self {
+        let queue = Queue { waiters: BTreeMap::new(), next_number: 0, has_task: false };
+        let shared = Shared { client, callers: AtomicUsize::new(0), queue: Mutex::new(queue) };
+        Self { shared: Arc::new(shared) }
+    }
+
     /// Returns the member through which this batcher proposes.
     #[must_use]
     pub fn node(&self) -> &Node<S> {
@@ -168,7 +168,8 @@ impl<S: StateMachine> Batcher<S> {
         command: S::Command,
         timeout: Option<Duration>,
     ) -> Result<Applied<S::Reply>, Error> {
-        let write = self.node().encode(command, None, ProposeOptions { key: None, timeout })?;
+        let options = ProposeOptions { key: None, timeout };
+        let write = self.shared.handle().encode::<S>(command, None, options)?;
 
         let has_company = self.shared.callers.fetch_add(1, Relaxed) > 0;
         let _call = Call(&self.shared.callers);

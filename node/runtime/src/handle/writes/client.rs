@@ -35,7 +35,7 @@ impl<S: StateMachine> Clone for Client<S> {
 
 impl<S: StateMachine> fmt::Debug for Client<S> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Client").field("node", &self.node.id()).finish_non_exhaustive()
+        f.debug_struct("Client").field("node", &self.node.handle.id()).finish_non_exhaustive()
     }
 }
 
@@ -57,7 +57,7 @@ impl<S: StateMachine> Client<S> {
     /// After [`Error::ReplyLost`], the command has taken effect. After any other error, the command
     /// never takes effect.
     pub async fn propose(&self, command: S::Command) -> Result<Applied<S::Reply>, Error> {
-        let write = self.node.encode(command, None, ProposeOptions::default())?;
+        let write = self.node.handle.encode::<S>(command, None, ProposeOptions::default())?;
         Ok(self.submit(write).await?.downcast())
     }
 
@@ -71,7 +71,7 @@ impl<S: StateMachine> Client<S> {
         command: S::Command,
     ) -> Result<Applied<S::Reply>, Error> {
         let options = ProposeOptions::default().with_timeout(timeout);
-        let write = self.node.encode(command, None, options)?;
+        let write = self.node.handle.encode::<S>(command, None, options)?;
         Ok(self.submit(write).await?.downcast())
     }
 
@@ -83,7 +83,7 @@ impl<S: StateMachine> Client<S> {
         &self,
         commands: impl IntoIterator<Item = S::Command>,
     ) -> Result<Applied<Vec<S::Reply>>, Error> {
-        let write = self.node.encode_batch(commands, ProposeOptions::default())?;
+        let write = self.node.handle.encode_batch::<S>(commands, ProposeOptions::default())?;
         Ok(self.submit(write).await?.downcast())
     }
 

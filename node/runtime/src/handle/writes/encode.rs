@@ -5,7 +5,7 @@ use super::submit::{DedupSource, Write};
 use crate::StateMachine;
 use crate::cluster::error::Error;
 use crate::handle::internals::check_key;
-use crate::handle::{Handle, Node, ProposeOptions, check_size};
+use crate::handle::{Handle, ProposeOptions, check_size};
 use crate::state::command_list::CommandListBuilder;
 use crate::state::envelope::{Body, Dedup};
 use crate::state::system::claims::Fence;
@@ -13,30 +13,30 @@ use holm_raft_core::bug;
 use holm_state::codec;
 use std::time::Duration;
 
-// These methods consume the commands, which may be large, so that a caller who waits for long keeps
-// only the encoded copy.
-impl<S: StateMachine> Node<S> {
+// `S` is the member's state machine. The commands may be large, so they are consumed, and a caller
+// who waits for long keeps only the encoded copy.
+impl Handle {
     /// Encodes a command, and checks that the encoding fits the size limit, and decodes as the same
     /// command. With a `fence`, the command is applied only while that claim is valid.
-    pub(crate) fn encode(
+    pub(crate) fn encode<S: StateMachine>(
         &self,
         command: S::Command,
         fence: Option<Fence>,
         options: ProposeOptions,
     ) -> Result<Write<'static>, Error> {
         let encoded = codec::to_bytes(&command).map_err(Error::Encode)?;
-        check_size("a command", encoded.len(), self.handle.settings.command_bytes_max)?;
+        check_size("a command", encoded.len(), self.settings.command_bytes_max)?;
 
         // A committed command that cannot be decoded would stop every member.
         (S::HOLM_HOOKS.check_encoded)(&command, &encoded).map_err(Error::Encode)?;
 
         let body = Body::command(encoded, fence);
         let key = options.key.map(|key| CallerKey::for_commands(key, &command, &body));
-        self.handle.new_write(body, S::required_version(&command), key, options.timeout)
+        self.new_write(body, S::required_version(&command), key, options.timeout)
     }
 
     /// Like [`encode`](Self::encode), for a batch.
-    pub(crate) fn encode_batch(
+    pub(crate) fn encode_batch<S: StateMachine>(
         &self,
         commands: impl IntoIterator<Item = S::Command>,
         options: ProposeOptions,
@@ -48,7 +48,7 @@ impl<S: StateMachine> Node<S> {
         for command in commands {
             encoded.clear();
             encoded = codec::encode(&command, encoded).map_err(Error::Encode)?;
-            check_size("a batch", list.push(&encoded), self.handle.settings.command_bytes_max)?;
+            check_size("a batch", list.push(&encoded), self.settings.command_bytes_max)?;
             (S::HOLM_HOOKS.check_encoded)(&command, &encoded).map_err(Error::Encode)?;
             version = version.max(S::required_version(&command));
 
@@ -61,11 +61,9 @@ impl<S: StateMachine> Node<S> {
         let body = Body::Batch(list.finish());
         let mut key = options.key.map(|key| CallerKey::for_commands(key, &kept, &body));
         bug!(BatchOmitsItsKey => key = None);
-        self.handle.new_write(body, version, key, options.timeout)
+        self.new_write(body, version, key, options.timeout)
     }
-}
 
-impl Handle {
     /// Creates a caller's write, whose `timeout` starts now. Fails if the `key` is invalid.
     pub(crate) fn new_write(
         &self,

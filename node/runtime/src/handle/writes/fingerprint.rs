@@ -74,13 +74,17 @@ impl<S: StateMachine> Node<S> {
     /// by mistake, the second command is skipped, and gets the first reply.
     #[must_use]
     pub fn with_fingerprint(&self, fingerprint: impl AsRef<[u8]>) -> Self {
-        let fingerprint = Some(digest(fingerprint.as_ref()));
-        let settings = Settings { fingerprint, ..self.handle.settings };
-        Handle { settings, ..self.handle.clone() }.into_node()
+        self.handle.with_fingerprint(fingerprint.as_ref()).into_node()
     }
 }
 
 impl Handle {
+    /// Implements [`Node::with_fingerprint`].
+    pub(crate) fn with_fingerprint(&self, fingerprint: &[u8]) -> Self {
+        let settings = Settings { fingerprint: Some(digest(fingerprint)), ..self.settings };
+        Self { settings, ..self.clone() }
+    }
+
     /// Proposes a command with its preferred fingerprint, and again with another one if the first
     /// attempt has used that.
     pub(super) async fn propose_with_key(

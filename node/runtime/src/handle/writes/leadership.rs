@@ -10,6 +10,7 @@ use crate::health::status::Status;
 use crate::state::reply::Applied;
 use holm_raft_core::{Term, bug};
 use std::fmt;
+use std::marker::PhantomData;
 
 /// One term of this member as the leader. Returned by [`Node::lead`].
 ///
@@ -39,73 +40,51 @@ use std::fmt;
 /// # Ok(())
 /// # }
 /// ```
+///
+/// Run a loop like this one on every member:
+///
+/// ```
+/// # extern crate holm_runtime as holm;
+/// use holm::{Error, Node, StateMachine};
+///
+/// const INTERVAL: std::time::Duration = std::time::Duration::from_secs(1);
+///
+/// async fn count(node: Node<impl StateMachine<Command = i64>>) -> Result<(), Error> {
+///     loop {
+///         let leadership = node.lead().await?;
+///
+///         let work = async {
+///             loop {
+///                 tokio::time::sleep(INTERVAL).await;
+///                 if let Err(error) = leadership.propose(1).await {
+///                     break error;
+///                 }
+///             }
+///         };
+///
+///         tokio::select! {
+///             () = leadership.ended() => {}
+///             error = work => eprintln!("the work starts again: {error}"),
+///         }
+///     }
+/// }
+/// ```
 pub struct Leadership<S: StateMachine> {
     /// A handle whose proposals are restricted to `term`.
-    node: Node<S>,
+    node: Handle,
     term: u64,
+    state_machine: PhantomData<fn() -> S>,
 }
 
 impl<S: StateMachine> Node<S> {
     /// Waits until this member is the leader and has applied all entries of earlier terms. There is
     /// no timeout: on a member that is never elected, the future stays pending. Dropping the future
-    /// has no effect on the member.
-    ///
-    /// Run a loop like this one on every member:
-    ///
-    /// ```
-    /// # extern crate holm_runtime as holm;
-    /// use holm::{Error, Node, StateMachine};
-    ///
-    /// const INTERVAL: std::time::Duration = std::time::Duration::from_secs(1);
-    ///
-    /// async fn count(node: Node<impl StateMachine<Command = i64>>) -> Result<(), Error> {
-    ///     loop {
-    ///         let leadership = node.lead().await?;
-    ///
-    ///         let work = async {
-    ///             loop {
-    ///                 tokio::time::sleep(INTERVAL).await;
-    ///                 if let Err(error) = leadership.propose(1).await {
-    ///                     break error;
-    ///                 }
-    ///             }
-    ///         };
-    ///
-    ///         tokio::select! {
-    ///             () = leadership.ended() => {}
-    ///             error = work => eprintln!("the work starts again: {error}"),
-    ///         }
-    ///     }
-    /// }
-    /// ```
+    /// has no effect on the member. [`Leadership`] shows the loop to run on every member.
     ///
     /// # Errors
     /// [`Error::Stopped`].
     pub async fn lead(&self) -> Result<Leadership<S>, Error> {
-        self.handle.require_data()?;
-
-        loop {
-            // A stop also ends the wait, but without a term.
-            let term = self.handle.wait_for_status(|status| {
-                if status.stopped.is_some() { Some(None) } else { own_term(status).map(Some) }
-            });
-            let term = term.await.ok_or_else(|| self.handle.stopped_error())?;
-
-            let settings = Settings { leader_term: Some(Term(term)), ..self.handle.settings };
-            let leadership =
-                Leadership { node: Handle { settings, ..self.handle.clone() }.into_node(), term };
-            bug!(LeadsBeforeCatchingUp => return Ok(leadership));
-
-            // The read index is at least that of this term's first entry (thesis §6.4). The read
-            // also proves that a quorum has accepted a leader since this method was called.
-            let is_caught_up = self.handle.read_barrier(ReadOptions::default()).await.is_ok();
-            if is_caught_up && own_term(&self.handle.status.borrow()) == Some(term) {
-                return Ok(leadership);
-            }
-
-            // A read can fail immediately, for example if the member is busy.
-            self.handle.pause_before_retry(&Deadline::new(std::time::Duration::MAX)).await;
-        }
+        Leadership::wait(&self.handle).await
     }
 }
 
@@ -129,6 +108,37 @@ fn own_term(status: &Status) -> Option<u64> {
 }
 
 impl<S: StateMachine> Leadership<S> {
+    /// Implements [`Node::lead`].
+    pub(crate) async fn wait(node: &Handle) -> Result<Self, Error> {
+        node.require_data()?;
+
+        loop {
+            // A stop also ends the wait, but without a term.
+            let term = node.wait_for_status(|status| {
+                if status.stopped.is_some() { Some(None) } else { own_term(status).map(Some) }
+            });
+            let term = term.await.ok_or_else(|| node.stopped_error())?;
+
+            let settings = Settings { leader_term: Some(Term(term)), ..node.settings };
+            let leadership = Self::new(Handle { settings, ..node.clone() }, term);
+            bug!(LeadsBeforeCatchingUp => return Ok(leadership));
+
+            // The read index is at least that of this term's first entry (thesis §6.4). The read
+            // also proves that a quorum has accepted a leader since this method was called.
+            let is_caught_up = node.read_barrier(ReadOptions::default()).await.is_ok();
+            if is_caught_up && own_term(&node.status.borrow()) == Some(term) {
+                return Ok(leadership);
+            }
+
+            // A read can fail immediately, for example if the member is busy.
+            node.pause_before_retry(&Deadline::new(std::time::Duration::MAX)).await;
+        }
+    }
+
+    const fn new(node: Handle, term: u64) -> Self {
+        Self { node, term, state_machine: PhantomData }
+    }
+
     /// Returns the Raft term, which is a fencing token: every later leader has a higher term. That
     /// includes the leaders after a [restore](crate::restore) or a recovery, which derive the term
     /// from the wall clock. The term is then about 2⁵¹, so store all 64 bits.
@@ -141,7 +151,7 @@ impl<S: StateMachine> Leadership<S> {
     pub async fn ended(&self) {
         bug!(LeadershipOutlivesItsTerm => _ = self.node.stopped().await);
         let has_ended = |status: &Status| (own_term(status) != Some(self.term)).then_some(());
-        self.node.handle.wait_for_status(has_ended).await;
+        self.node.wait_for_status(has_ended).await;
     }
 
     /// Like [`Node::propose`], but the command is never forwarded, and never appended in a later
@@ -150,7 +160,7 @@ impl<S: StateMachine> Leadership<S> {
     /// # Errors
     /// [`Error::NotLeader`], or as for [`Node::propose`].
     pub async fn propose(&self, command: S::Command) -> Result<Applied<S::Reply>, Error> {
-        self.node.propose(command).await
+        self.propose_with(command, ProposeOptions::default()).await
     }
 
     /// Like [`propose`](Self::propose), with an idempotency key or a custom timeout.
@@ -162,13 +172,14 @@ impl<S: StateMachine> Leadership<S> {
         command: S::Command,
         options: ProposeOptions,
     ) -> Result<Applied<S::Reply>, Error> {
-        self.node.propose_with(command, options).await
+        let write = self.node.encode::<S>(command, None, options)?;
+        Ok(self.node.submit(write).await?.downcast())
     }
 
     /// Returns a handle to the same leadership, as [`Node::with_fingerprint`] does for a member.
     #[must_use]
     pub fn with_fingerprint(&self, fingerprint: impl AsRef<[u8]>) -> Self {
-        Self { node: self.node.with_fingerprint(fingerprint), term: self.term }
+        Self::new(self.node.with_fingerprint(fingerprint.as_ref()), self.term)
     }
 
     /// Like [`Node::propose_batch`], with the restrictions of [`propose`](Self::propose).
@@ -179,7 +190,7 @@ impl<S: StateMachine> Leadership<S> {
         &self,
         commands: impl IntoIterator<Item = S::Command>,
     ) -> Result<Applied<Vec<S::Reply>>, Error> {
-        self.node.propose_batch(commands).await
+        self.propose_batch_with(commands, ProposeOptions::default()).await
     }
 
     /// Like [`propose_batch`](Self::propose_batch), with an idempotency key or a custom timeout.
@@ -191,13 +202,14 @@ impl<S: StateMachine> Leadership<S> {
         commands: impl IntoIterator<Item = S::Command>,
         options: ProposeOptions,
     ) -> Result<Applied<Vec<S::Reply>>, Error> {
-        self.node.propose_batch_with(commands, options).await
+        let write = self.node.encode_batch::<S>(commands, options)?;
+        Ok(self.node.submit(write).await?.downcast())
     }
 }
 
 impl<S: StateMachine> Clone for Leadership<S> {
     fn clone(&self) -> Self {
-        Self { node: self.node.clone(), term: self.term }
+        Self::new(self.node.clone(), self.term)
     }
 }
 
