@@ -46,7 +46,7 @@ const CRATES: [(&str, &[&str]); 18] = [
 const LAYERS: [(&str, &str); 4] = [
     (
         "node/runtime/src/",
-        "testing fuzzing store_methods rendezvous session handle driver storage state \
+        "testing fuzzing node rendezvous session handle driver storage state \
          config messages health cluster legacy",
     ),
     (
@@ -204,14 +204,14 @@ fn modules_import_only_lower_layers() {
 
 #[test]
 fn generic_node_does_not_name_the_store() {
-    let exempt = ["store_methods", "lib.rs", "legacy.rs", "fuzzing", "testing"];
+    let exempt = ["node/store", "lib.rs", "legacy.rs", "fuzzing", "testing"];
     for (name, text) in sources().iter().filter(|(name, _)| !name.contains("/tests")) {
         let Some(path) = name.strip_prefix("node/runtime/src/") else { continue };
         let code = shipped(text).replace("crate::store", "holm_store");
         let mut words = code.split(|char: char| !char.is_alphanumeric() && char != '_');
         let names_store = words.any(|word| word == "Store" || word == "holm_store");
         let is_exempt = exempt.iter().any(|prefix| path.starts_with(prefix));
-        assert!(!names_store || is_exempt, "{name} names the store: use a hook or store_methods");
+        assert!(!names_store || is_exempt, "{name} names the store: use a hook or node/store.rs");
     }
 }
 

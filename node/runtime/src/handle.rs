@@ -24,6 +24,7 @@ pub use admin::maintenance::SnapshotReport;
 pub use admin::revocation::NamedTokens;
 pub use admin::verify::{MemberVerdict, StateComparison, Verification};
 pub use builder::NodeBuilder;
+pub(crate) use events::Delivery;
 pub use events::Subscription;
 pub use internals::NodeInternals;
 pub use join::access::fetch_access_rules;
@@ -38,20 +39,10 @@ pub(crate) use writes::submit::Write;
 
 use crate::StateMachine;
 use crate::cluster::error::Error;
-use crate::cluster::placement::Placement;
-use crate::cluster::problem::StateProblem;
-use crate::config::metrics::Metrics;
-use crate::config::stop::Stop;
-use crate::handle::writes::client::Client;
-use crate::health::fault_tolerance::FaultTolerance;
-use crate::health::status::Status;
-use crate::state::reply::Applied;
 use bytes::Bytes;
-use holm_transport::KeyRing;
 use std::fmt;
 use std::marker::PhantomData;
 use std::time::Duration;
-use tokio::sync::watch;
 
 /// A handle to a running member of a cluster, which replicates the state machine `S`.
 ///
@@ -64,7 +55,7 @@ use tokio::sync::watch;
 /// the leader, and waits through an election if necessary. Operations that depend on other members
 /// fail after [`Config::request_timeout`](crate::Config::request_timeout). After a timeout, a
 /// proposal may still take effect, so retry it only with an idempotency key or through a
-/// [`Client`].
+/// [`Client`](crate::Client).
 ///
 /// - Write: [`propose`](Self::propose), [`propose_with`](Self::propose_with),
 ///   [`propose_batch`](Self::propose_batch), [`client`](Self::client), [`lead`](Self::lead).
@@ -159,169 +150,6 @@ impl ProposeOptions {
 impl<S: StateMachine> Clone for Node<S> {
     fn clone(&self) -> Self {
         self.handle.clone().into_node()
-    }
-}
-
-impl<S: StateMachine> Node<S> {
-    /// Proposes a command and waits until this member has applied the command. Any member accepts
-    /// proposals: a follower forwards them to the leader.
-    ///
-    /// Dropping the future does not cancel the command.
-    ///
-    /// # Errors
-    /// After [`Error::Unknown`] or [`Error::Stopped`], the command may or may not take effect.
-    /// After [`Error::ReplyLost`], the command has taken effect. After any other error, the command
-    /// never takes effect.
-    pub async fn propose(&self, command: S::Command) -> Result<Applied<S::Reply>, Error> {
-        self.propose_with(command, ProposeOptions::default()).await
-    }
-
-    /// Like [`propose`](Self::propose), with an idempotency key or a custom timeout.
-    ///
-    /// # Errors
-    /// As for [`propose`](Self::propose).
-    pub async fn propose_with(
-        &self,
-        command: S::Command,
-        options: ProposeOptions,
-    ) -> Result<Applied<S::Reply>, Error> {
-        let write = self.handle.encode::<S>(command, None, options)?;
-        Ok(self.handle.submit(write).await?.downcast())
-    }
-
-    /// Creates a [`Client`], which proposes through this member and retries each command with
-    /// exactly-once semantics.
-    #[must_use]
-    pub fn client(&self) -> Client<S> {
-        Client::new(self.clone())
-    }
-
-    /// Returns this member's id, [`Config::node`](crate::Config::node).
-    #[must_use]
-    pub const fn id(&self) -> u64 {
-        self.handle.id()
-    }
-
-    /// Whether this member is the [witness](crate::topology::Member::witness). A witness ignores
-    /// the state machine with which it was opened. Its proposals, reads, watches, backups and
-    /// membership changes fail with [`Error::Witness`].
-    #[must_use]
-    pub const fn is_witness(&self) -> bool {
-        self.handle.is_witness()
-    }
-
-    /// Returns which losses of a member or a site the cluster would survive now, or `None` while
-    /// this member has no leader. A follower knows the progress from the leader's reports, and
-    /// a silent failure shows only once the link has timed out.
-    #[must_use]
-    pub fn fault_tolerance(&self) -> Option<FaultTolerance> {
-        self.handle.fault_tolerance()
-    }
-
-    /// Returns a handle to the same member, whose requests have this timeout instead of
-    /// [`Config::request_timeout`](crate::Config::request_timeout). It does not grow on long links.
-    #[must_use]
-    pub fn with_request_timeout(&self, request_timeout: Duration) -> Self {
-        self.handle.with_request_timeout(request_timeout).into_node()
-    }
-
-    /// Returns a channel that publishes the member's status whenever the status changes. An idle
-    /// member updates its traffic counts, routes and errors once a second, or in a larger cluster
-    /// after at most a second for each four members.
-    ///
-    /// **Do not hold the result of `borrow` or `wait_for` across an `await`.** That guard locks the
-    /// status, and the member blocks until the guard is dropped. [`status_now`](Self::status_now)
-    /// returns a copy instead.
-    #[must_use]
-    pub fn status(&self) -> watch::Receiver<Status> {
-        self.handle.status()
-    }
-
-    /// Returns the cluster's epoch, a number that is 0 for a new cluster and changes with each
-    /// disaster recovery or restore from a backup.
-    ///
-    /// # Errors
-    /// As for [`read`](Self::read).
-    pub async fn epoch(&self) -> Result<u64, Error> {
-        self.handle.epoch().await
-    }
-
-    /// Estimates the time until `expiry`, a [log time](crate::Position::time) at which something in
-    /// the state is [due](StateMachine::due). Add the result to the current date to get the date of
-    /// the expiry. The estimate also counts down between log entries. It is at least 1 ms, because
-    /// an item exists until the log entry that expires it is applied.
-    #[must_use]
-    pub fn time_until(&self, expiry: Duration) -> Duration {
-        self.handle.time_until(expiry)
-    }
-
-    /// Returns a random number from the member's [`Entropy`](crate::Entropy) source. In a
-    /// simulation, the seed determines the number.
-    #[must_use]
-    pub fn random(&self) -> u64 {
-        self.handle.random()
-    }
-
-    /// Returns a copy of the member's current status.
-    #[must_use]
-    pub fn status_now(&self) -> Status {
-        self.handle.status_now()
-    }
-
-    /// Returns the current problem of this member's state machine, if it has one. The member's own
-    /// entry in [`Status::members`] has the same as text, in `last_error`.
-    #[must_use]
-    pub fn state_problem(&self) -> Option<StateProblem> {
-        self.handle.state_problem()
-    }
-
-    /// Returns the counters and histograms that this member has collected since it was opened.
-    #[must_use]
-    pub fn metrics(&self) -> Metrics {
-        self.handle.metrics()
-    }
-
-    /// Returns the placement, which assigns application keys to members by rendezvous hashing. The
-    /// placement is computed from the latest configuration that this member knows to be committed,
-    /// and may lag by one Raft tick.
-    #[must_use]
-    pub fn placement(&self) -> Placement {
-        self.handle.placement()
-    }
-
-    /// Replaces this member's cluster secrets, the shared secrets that authenticate connections
-    /// between members. New connections use the first secret of `ring`, and all secrets of `ring`
-    /// are accepted. Existing connections stay open. When this method returns, [`Status::secrets`]
-    /// lists the new secrets, if links are encrypted.
-    ///
-    /// To rotate a secret without downtime, complete each of three steps on all members before the
-    /// next step: append the new secret, move the new secret to the front, and remove the old
-    /// secret.
-    ///
-    /// The next start reads [`security`](crate::Config::security) again, so update the
-    /// configuration too. Dropping the future does not undo the change.
-    ///
-    /// # Errors
-    /// [`Error::Insecure`] or [`Error::Stopped`].
-    pub async fn change_secrets(&self, ring: KeyRing) -> Result<(), Error> {
-        self.handle.change_secrets(ring).await
-    }
-
-    /// Waits until the member has stopped, and returns the reason. A member also stops when its
-    /// tokio runtime is dropped.
-    pub async fn stopped(&self) -> Stop {
-        self.handle.stopped().await
-    }
-
-    /// Shuts the member down gracefully, and returns when the member has stopped.
-    ///
-    /// For at most two election timeouts, the member keeps running, so that it can transfer
-    /// leadership if it is the leader and reply to waiting proposals. Then the member closes its
-    /// connections, and remaining callers receive [`Error::Stopped`]. Acknowledged commands are
-    /// already durable. On slow links and disks, that time grows to four round trips, plus up to
-    /// twelve syncs.
-    pub async fn shutdown(&self) -> Stop {
-        self.handle.shutdown().await
     }
 }
 

@@ -17,11 +17,11 @@ pub mod handle;
 pub mod health;
 mod legacy;
 mod messages;
+mod node;
 pub mod rendezvous;
 pub mod session;
 pub mod state;
 pub mod storage;
-mod store_methods;
 #[cfg(all(any(test, feature = "testing"), not(madsim)))]
 pub mod testing;
 #[cfg(all(test, not(madsim)))]

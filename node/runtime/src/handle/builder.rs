@@ -1,4 +1,4 @@
-//! [`NodeBuilder`], which starts a member, and the constructors of [`Node`].
+//! [`NodeBuilder`], which starts a member.
 
 use crate::StateMachine;
 use crate::cluster::capabilities::Capabilities;
@@ -76,31 +76,6 @@ pub(crate) struct StartOptions {
 impl<S: StateMachine> fmt::Debug for NodeBuilder<S> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("NodeBuilder").field("config", &self.options.config).finish_non_exhaustive()
-    }
-}
-
-impl<S: StateMachine> Node<S> {
-    /// Returns a builder that starts a member with `config` and further options.
-    pub fn builder(config: Config) -> NodeBuilder<S> {
-        NodeBuilder::new(config)
-    }
-
-    /// Starts a member with the initial state `state`. Shorthand for [`builder`](Self::builder)
-    /// without options.
-    ///
-    /// # Errors
-    /// As for [`NodeBuilder::open`].
-    pub async fn open(config: Config, state: S) -> Result<Self, OpenError> {
-        Self::builder(config).open(state).await
-    }
-
-    /// Starts a member with a custom disk, clock, entropy source or network. Shorthand for
-    /// [`NodeBuilder::environment`].
-    ///
-    /// # Errors
-    /// As for [`NodeBuilder::open`].
-    pub async fn open_with(config: Config, env: Environment, state: S) -> Result<Self, OpenError> {
-        Self::builder(config).environment(env).open(state).await
     }
 }
 

@@ -5,6 +5,7 @@ mod delivery;
 mod progress;
 mod subscription;
 
+pub(crate) use delivery::Delivery;
 pub use subscription::Subscription;
 
 use crate::handle::Handle;

@@ -1,9 +1,9 @@
 //! Adding a member to a running cluster with a ticket.
 //!
-//! Call [`Node::invite`] on any member to get a [`JoinTicket`]. The new member needs that ticket,
-//! the cluster's secret and the address of one member, and calls [`join`] to request admission. The
-//! new member starts as a learner and is promoted to voter once it has caught up, unless the
-//! ticket is of another [`TicketKind`].
+//! Call [`Node::invite`](crate::Node::invite) on any member to get a [`JoinTicket`]. The new member
+//! needs that ticket, the cluster's secret and the address of one member, and calls [`join`] to
+//! request admission. The new member starts as a learner and is promoted to voter once it has
+//! caught up, unless the ticket is of another [`TicketKind`].
 
 pub(super) mod access;
 mod directory;
@@ -20,7 +20,7 @@ use crate::config::environment::Environment;
 use crate::config::mark::MARK;
 use crate::config::time::deadline_after;
 use crate::handle::writes::tickets::{CreateOutcome, MistypedTicket, Ticket, TicketError, Tickets};
-use crate::handle::{Handle, Node, Untyped};
+use crate::handle::{Handle, Untyped};
 use crate::health::error_cause::describe_too_old;
 use crate::messages::join_protocol::{
     Admission, JoinRequest, JoinResponse, OTHER_VERSION, ResponseKey, consumer_id, decode, encode,
@@ -115,39 +115,6 @@ pub enum JoinError {
 
 holm_state::debug_with_message!(JoinError: Formed, Refused, Unanswered; wrappers: Open, File);
 
-impl<S: StateMachine> Node<S> {
-    /// Issues a one-time ticket that lets one new member join within `ttl`. The new member gets
-    /// the id `node`, or the next free id if `node` is `None`. If a member with that id already
-    /// exists, the new member replaces the existing one.
-    ///
-    /// The ticket is committed when this method returns. The log contains only a hash of the
-    /// ticket. Anyone who has the ticket and the cluster's secret can use the ticket once. Dropping
-    /// the future may leave an unused ticket behind.
-    ///
-    /// # Errors
-    /// As for [`Tickets::issue`](crate::session::Tickets::issue).
-    pub async fn invite(
-        &self,
-        node: Option<u64>,
-        ttl: Duration,
-    ) -> Result<JoinTicket, TicketError> {
-        self.invite_as(TicketKind::Voter, node, ttl).await
-    }
-
-    /// Like [`invite`](Self::invite), for a new member of this `kind`, such as a learner.
-    ///
-    /// # Errors
-    /// As for [`invite`](Self::invite).
-    pub async fn invite_as(
-        &self,
-        kind: TicketKind,
-        node: Option<u64>,
-        ttl: Duration,
-    ) -> Result<JoinTicket, TicketError> {
-        self.handle.invite_as(kind, node, ttl).await
-    }
-}
-
 impl Handle {
     /// Issues a ticket for a member of this `kind`, with the id `node` or else the next free id.
     pub async fn invite_as(
@@ -235,7 +202,7 @@ impl Handle {
     }
 }
 
-/// The kind of member that a join ticket admits. See [`Node::invite_as`].
+/// The kind of member that a join ticket admits. See [`Node::invite_as`](crate::Node::invite_as).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum TicketKind {
@@ -313,8 +280,9 @@ pub async fn join(
 }
 
 /// Like [`join`], for a member that will run the state machine `S`. If this build is too old for
-/// the cluster's [version](Node::version), the cluster refuses the member, and the ticket remains
-/// valid. After a plain `join`, such a member would be added, and would stop when it connects.
+/// the cluster's [version](crate::Node::version), the cluster refuses the member, and the ticket
+/// remains valid. After a plain `join`, such a member would be added, and would stop when it
+/// connects.
 ///
 /// # Errors
 /// As for [`join`].

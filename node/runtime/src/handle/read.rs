@@ -13,7 +13,7 @@ use crate::cluster::problem::StateProblem;
 use crate::driver::requests::memory_budget::{MemoryBudget, Reservation};
 use crate::driver::{DriverRequest, ReadMode};
 use crate::handle::member::machine_type::downcast;
-use crate::handle::{Deadline, Handle, Node};
+use crate::handle::{Deadline, Handle};
 use crate::health::status::DiskState;
 use crate::state::reply::{ReadAttempt, RequestError, Watcher};
 use crate::state::system::{LogPosition, State};
@@ -81,98 +81,8 @@ impl ReadOptions {
     }
 }
 
-impl<S: StateMachine> Node<S> {
-    /// Runs the closure `read` on the state and returns the result. The read is linearizable on any
-    /// member: the closure sees every command that was committed before the call. The leader
-    /// confirms its leadership with a quorum first (ReadIndex).
-    ///
-    /// # Errors
-    /// [`Error::Unavailable`] if no leader with a quorum confirmed the read before the timeout.
-    pub async fn read<R: Send + 'static>(
-        &self,
-        read: impl FnOnce(&S) -> R + Send + 'static,
-    ) -> Result<R, Error> {
-        self.read_with(ReadOptions::default(), read).await.map(|result| result.value)
-    }
-
-    /// Performs a lease read (Raft thesis §6.4.1). A leader with a valid lease serves the read
-    /// without a network round trip. In all other cases this method behaves like
-    /// [`read`](Self::read). The read is linearizable as long as no clock in the cluster runs more
-    /// than 10% fast or slow.
-    ///
-    /// # Errors
-    /// As for [`read`](Self::read).
-    pub async fn read_lease<R: Send + 'static>(
-        &self,
-        read: impl FnOnce(&S) -> R + Send + 'static,
-    ) -> Result<R, Error> {
-        let options = ReadOptions { consistency: Consistency::Lease, timeout: None };
-        self.read_with(options, read).await.map(|result| result.value)
-    }
-
-    /// Reads the state as applied on this member, without contacting other members. The state may
-    /// be arbitrarily stale, and after a power cut
-    /// [older than before](Self::may_be_behind_previous_run). The result includes the applied
-    /// index.
-    ///
-    /// # Errors
-    /// As for [`read_with`](Self::read_with).
-    pub async fn read_local<R: Send + 'static>(
-        &self,
-        read: impl FnOnce(&S) -> R + Send + 'static,
-    ) -> Result<ReadResult<R>, Error> {
-        let options = ReadOptions { consistency: Consistency::Local, timeout: None };
-        self.read_with(options, read).await
-    }
-
-    /// Returns whether the local state may lack commands that this member had applied before its
-    /// restart. Once the result is `false`, it stays so, and holds for all later reads.
-    ///
-    /// Local reads and watches include all that was applied more than two seconds before a power
-    /// cut. If the log has later entries, the result is `true` until a leader has confirmed or
-    /// replaced them. It is also `true` while the member replays its log, for which reads wait.
-    /// Closing that window of two seconds would take a second sync in every write.
-    #[must_use]
-    pub fn may_be_behind_previous_run(&self) -> bool {
-        self.handle.system.may_be_behind_previous_run()
-    }
-
-    /// Waits until this member has applied `index`, then reads the local state. Pass the index of
-    /// an [`Applied`](crate::Applied) to read your own write on any member, without a round trip to
-    /// a quorum.
-    ///
-    /// # Errors
-    /// [`Error::Unavailable`] if this member does not apply `index` before the timeout.
-    pub async fn read_from<R: Send + 'static>(
-        &self,
-        index: Index,
-        read: impl FnOnce(&S) -> R + Send + 'static,
-    ) -> Result<ReadResult<R>, Error> {
-        let options = ReadOptions { consistency: Consistency::From(index), timeout: None };
-        self.read_with(options, read).await
-    }
-
-    /// Reads the state with the consistency level and the timeout in `options`.
-    ///
-    /// # Errors
-    /// [`Error::Unavailable`] if the requested consistency was not reached before the timeout,
-    /// [`Error::StateUnavailable`] if the state machine caused the timeout,
-    /// [`Error::Busy`] if too many requests are waiting, or [`Error::Stopped`].
-    ///
-    /// # Panics
-    /// If the closure panics, the panic resumes in the caller, and the member keeps running. This
-    /// holds for all read methods.
-    pub async fn read_with<R: Send + 'static>(
-        &self,
-        options: ReadOptions,
-        read: impl FnOnce(&S) -> R + Send + 'static,
-    ) -> Result<ReadResult<R>, Error> {
-        self.handle.read_with(options, read).await
-    }
-}
-
 impl Handle {
-    /// Implements [`Node::read_with`]. `S` is the member's state machine.
+    /// Implements [`Node::read_with`](crate::Node::read_with). `S` is the member's state machine.
     pub(crate) async fn read_with<S: StateMachine, R: Send + 'static>(
         &self,
         options: ReadOptions,
@@ -182,7 +92,7 @@ impl Handle {
         self.read_any(options.consistency, timeout, move |state| read(downcast(state))).await
     }
 
-    /// Implements [`Node::epoch`].
+    /// Implements [`Node::epoch`](crate::Node::epoch).
     pub(crate) async fn epoch(&self) -> Result<u64, Error> {
         // A new member learns the epoch only when it applies an entry, so catch up first.
         self.read_barrier(ReadOptions::default()).await?;
@@ -193,7 +103,7 @@ impl Handle {
     /// Waits until this member's state has the consistency in `options`.
     ///
     /// # Errors
-    /// As for [`Node::read_with`].
+    /// As for [`Node::read_with`](crate::Node::read_with).
     pub async fn read_barrier(&self, options: ReadOptions) -> Result<(), Error> {
         let timeout = self.caller_timeout(options.timeout);
         self.read_any(options.consistency, timeout, |_| ()).await.map(drop)
@@ -208,7 +118,7 @@ impl Handle {
     /// keys) with the given consistency level.
     ///
     /// # Errors
-    /// As for [`read_with`](Node::read_with).
+    /// As for [`read_with`](crate::Node::read_with).
     pub(crate) async fn read_system<R>(
         &self,
         consistency: Consistency,
@@ -341,7 +251,8 @@ fn or_resume_panic<T>(result: thread::Result<T>) -> T {
     result.unwrap_or_else(|panic| resume_unwind(panic))
 }
 
-/// A stream of the results of a closure on a member's state. Created by [`Node::watch`].
+/// A stream of the results of a closure on a member's state. Created by
+/// [`Node::watch`](crate::Node::watch).
 ///
 /// With the feature `stream`, a watch implements the trait `Stream` of `futures`.
 ///
@@ -407,32 +318,8 @@ type OutcomeSender<S, R> = oneshot::Sender<WatchOutcome<S, R>>;
 /// The closure and its result channel, while the state's task holds them.
 struct ActiveWatch<S, R>(Option<(Closure<S, R>, OutcomeSender<S, R>)>);
 
-impl<S: StateMachine> Node<S> {
-    /// Returns a stream of the `Some` results of `select` on this member's state. [`Watch::next`]
-    /// runs the closure on the current state, unless the closure has already seen that state. The
-    /// closure then runs again after each applied batch of commands and each installed snapshot,
-    /// until it returns `Some`. Between calls of `next`, the closure does not run. A slow consumer
-    /// therefore skips intermediate states but always sees the latest state.
-    ///
-    /// Commands wait while the closure runs, so the closure should be fast. If the closure panics,
-    /// [`Watch::next`] resumes the panic and the stream ends. The member keeps running.
-    ///
-    /// The local state may lag behind other members. Dropping the stream ends it. A stream does not
-    /// keep the member running. [`Watch`] has an example.
-    ///
-    /// # Errors
-    /// [`Error::Busy`] if this member already has
-    /// [`watches_max`](crate::NodeBuilder::watches_max) streams, by default 256.
-    pub fn watch<R: Send + 'static>(
-        &self,
-        select: impl FnMut(&S) -> Option<R> + Send + 'static,
-    ) -> Result<Watch<S, R>, Error> {
-        Watch::new(&self.handle, &self.handle.watch_budget, select)
-    }
-}
-
 impl<S: StateMachine, R: Send + 'static> Watch<S, R> {
-    /// Implements [`Node::watch`], and counts the stream against `budget`.
+    /// Implements [`Node::watch`](crate::Node::watch), and counts the stream against `budget`.
     pub(crate) fn new(
         node: &Handle,
         budget: &Arc<MemoryBudget>,

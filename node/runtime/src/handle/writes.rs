@@ -3,7 +3,6 @@
 //! Each writing method encodes its arguments as a `Write`, and passes that to `Handle::submit`.
 
 pub(crate) mod admission;
-pub(crate) mod batch;
 pub mod batcher;
 pub mod client;
 pub(crate) mod client_session;

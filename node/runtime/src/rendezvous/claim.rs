@@ -4,8 +4,6 @@
 //! command can carry the claim's [`Fence`] (its key and fencing token), so that the command has no
 //! effect after the claim has ended.
 
-#[cfg(doc)]
-use super::Placement;
 use super::{ClaimError, Fence};
 use crate::Consistency;
 use crate::StateMachine;
@@ -181,50 +179,6 @@ impl<S: StateMachine> std::fmt::Debug for Claim<S> {
             .field("fence", &self.fence)
             .field("left", &self.remaining())
             .finish()
-    }
-}
-
-impl<S: StateMachine> Node<S> {
-    /// Acquires a claim, an exclusive lease on a key, for this member. The claim is valid for
-    /// `duration` unless it is [renewed](Claim::renew) or [released](Claim::release). While the
-    /// claim is valid, every other claim on the key is refused, even one by the same member.
-    ///
-    /// The key must have 1 to [`Placement::KEY_BYTES_MAX`] bytes, and `duration` must be between
-    /// [`CLAIM_TIME_MIN`] and [`CLAIM_TIME_MAX`]. The cluster stores at most 100,000 claims. If the
-    /// future is dropped, the key may still be claimed, and becomes free when that claim expires.
-    ///
-    /// # Errors
-    /// [`ClaimError::Taken`] if the key is already claimed. The other errors report an invalid
-    /// argument or a failed proposal.
-    pub async fn claim(
-        &self,
-        key: impl Into<Bytes>,
-        duration: Duration,
-    ) -> Result<Claim<S>, ClaimError> {
-        Claim::acquire(&self.handle, key.into(), duration, self.handle.entropy.draw()).await
-    }
-
-    /// Proposes a command that is applied only if a claim (a lease on a key) is still valid at the
-    /// command's position in the log. `fence` identifies the claim by its key and fencing token.
-    ///
-    /// # Errors
-    /// [`ClaimError::Lost`] if the claim has ended; nothing was changed. Otherwise
-    /// [`ClaimError::Node`], as for [`propose_with`](Self::propose_with).
-    pub async fn propose_fenced(
-        &self,
-        fence: Fence,
-        command: S::Command,
-        options: ProposeOptions,
-    ) -> Result<Applied<S::Reply>, ClaimError> {
-        self.handle.propose_fenced::<S>(fence, command, options).await
-    }
-
-    /// Returns the member that holds the claim (lease) on a key, according to this member's applied
-    /// state. The result may be stale: the claim may have expired, and a newer claim may not be
-    /// applied here yet. Use the result for routing, not for mutual exclusion.
-    #[must_use]
-    pub fn holder(&self, key: &[u8]) -> Option<Holder> {
-        self.handle.holder(key)
     }
 }
 

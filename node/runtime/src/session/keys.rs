@@ -58,14 +58,6 @@ pub enum KeyState {
     Revoked,
 }
 
-impl<S: StateMachine> Node<S> {
-    /// Returns the API for managing session keys.
-    #[must_use]
-    pub fn session_keys(&self) -> Keys<S> {
-        Keys::new(&self.handle)
-    }
-}
-
 impl Handle {
     /// Like [`Node::session_keys`].
     pub fn session_keys(&self) -> Keys<Untyped> {

@@ -209,35 +209,6 @@ impl Sealer {
     }
 }
 
-impl<S: StateMachine> Node<S> {
-    /// Sets up user sessions with the given options.
-    ///
-    /// The call needs no quorum. The cluster rotates its session keys according to the options of
-    /// the latest call, which take effect as soon as there is a leader.
-    ///
-    /// A member that has a key on its disk opens and seals tokens at once. Otherwise, as in a new
-    /// cluster, the method waits for a key for up to the
-    /// [`request_timeout`](crate::Config::request_timeout), and then succeeds regardless. Sealing
-    /// fails with [`SealError::NoKey`] until the member has a key and the secret to decrypt it.
-    ///
-    /// # Errors
-    /// If an option is invalid, [`SessionError::NoSecret`], [`Error::Witness`] or
-    /// [`Error::Stopped`].
-    pub async fn sessions(&self, options: SessionOptions) -> Result<Sessions<S>, SessionError> {
-        Sessions::new(&self.handle, options).await
-    }
-
-    /// Revokes all sessions of `subject`, such as a user id ("log out everywhere"). Each member
-    /// refuses those sessions as soon as it has applied the revocation. Dropping the future does
-    /// not undo the revocation. A revocation works even if the table of idempotency keys is full.
-    ///
-    /// # Errors
-    /// [`SessionError::SubjectsFull`], or any error of [`propose`](Self::propose).
-    pub async fn revoke_sessions(&self, subject: &[u8]) -> Result<(), SessionError> {
-        self.handle.revoke_sessions(subject).await
-    }
-}
-
 impl Handle {
     pub(super) fn has_leader(&self) -> bool {
         self.with_status(|status| status.leader.is_some())

@@ -41,14 +41,14 @@ excuses! {
         "If a request was applied before the reset, its response may be lost";
     CourierTooOld: "docs/reference/compatibility.md",
         "A cluster that runs 0.1.1 has no checkpoints";
-    DatabaseNotSaved: "node/runtime/src/handle/admin/backup.rs",
+    DatabaseNotSaved: "node/runtime/src/node.rs",
         "[`Error::Write`] if a database cannot be saved to temporary files";
     DiskFull: "node/runtime/src/cluster/error.rs",
         "The member's disk is full, so it accepts no proposals.";
     EntriesInTransit: "docs/guide/sites.md",
         "Entries in transit postpone the activation by up to 10 s plus twice their transmission \
          time";
-    InsecureRelay: "node/runtime/src/handle/member/calls.rs",
+    InsecureRelay: "node/runtime/src/node.rs",
         "Only encrypted links protect against a faulty relay that duplicates the call.";
     LimitReached: "docs/guide/guarantees.md",
         "A request that finds a queue or a table full fails with an error that names the limit.";
@@ -61,7 +61,7 @@ excuses! {
         "for as long as the cluster retains the key or the client's session";
     SameChange: "docs/guide/members.md",
         "it also succeeds if someone else has made the same change meanwhile";
-    SlowMaintenance: "node/runtime/src/handle/admin/maintenance.rs",
+    SlowMaintenance: "node/runtime/src/node.rs",
         "Only the wait for a quorum has a timeout.";
     Timeout: "node/runtime/src/handle.rs",
         "Operations that depend on other members fail after [`Config::request_timeout`]";

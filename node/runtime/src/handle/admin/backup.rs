@@ -1,14 +1,14 @@
-//! Taking backups: [`Node::backup`] builds the file in memory, [`Node::backup_to`] writes it, and
-//! [`BackupStream`] delivers the file in chunks.
+//! Taking backups: [`Node::backup`](crate::Node::backup) builds the file in memory,
+//! [`Node::backup_to`](crate::Node::backup_to) writes it, and [`BackupStream`] delivers the file in
+//! chunks.
 
-use crate::StateMachine;
 use crate::cluster::error::Error;
 use crate::config::blocking::run_blocking;
 use crate::driver::DriverRequest;
 use crate::driver::requests::memory_budget::Reservation;
 use crate::handle::member::BackupState;
 use crate::handle::read::ReadOptions;
-use crate::handle::{Deadline, Handle, Node};
+use crate::handle::{Deadline, Handle};
 use crate::messages::identity::MachineName;
 use crate::state::applier::StateCopy;
 use crate::state::replica::ReplicaError;
@@ -41,46 +41,8 @@ pub struct BackupStream {
     pub chunks: mpsc::Receiver<Bytes>,
 }
 
-impl<S: StateMachine> Node<S> {
-    /// Creates a backup of the whole replicated state at a single log index. With the default
-    /// options, the backup includes every write that any member acknowledged before the call. With
-    /// [`Consistency::Local`](crate::Consistency::Local), the backup contains the possibly stale
-    /// state of this member, and no other member has to be reachable.
-    ///
-    /// The state is copied as for a snapshot and encoded in the background, so memory briefly holds
-    /// two copies. A member creates one backup at a time. Dropping the future cancels the backup.
-    ///
-    /// The timeout limits the wait for the requested consistency, and for the end of a
-    /// [problem](Self::state_problem) of the state machine. Saving the state may take any time.
-    ///
-    /// # Errors
-    /// As for [`read`](Self::read). Also [`Error::Busy`] (`backups_max`) while another backup is in
-    /// progress, [`Error::Encode`] if the state cannot be encoded, and [`Error::Write`] if a
-    /// database cannot be saved to temporary files.
-    pub async fn backup(&self, options: ReadOptions) -> Result<Backup, Error> {
-        self.handle.backup(options).await
-    }
-
-    /// Like [`backup`](Self::backup), but writes the file to `writer` on a blocking thread, and
-    /// does not build it in memory. Returns the backup's log index, and the flushed writer, which
-    /// the caller should sync. A [database](crate::DurableStateMachine) is first saved to temporary
-    /// files in the member's storage, so a slow writer does not prolong its view.
-    ///
-    /// Dropping the future cancels the backup, unless the state is already encoded.
-    ///
-    /// # Errors
-    /// [`Error::Write`], or as for [`backup`](Self::backup).
-    pub async fn backup_to<W: Write + Send + 'static>(
-        &self,
-        options: ReadOptions,
-        writer: W,
-    ) -> Result<(Index, W), Error> {
-        self.handle.backup_to(options, writer).await
-    }
-}
-
 impl Handle {
-    /// Implements [`Node::backup`].
+    /// Implements [`Node::backup`](crate::Node::backup).
     pub async fn backup(&self, options: ReadOptions) -> Result<Backup, Error> {
         let (StateCopy { meta, encode }, reservation) = self.copy_state(options).await?;
         let cancel_on_drop = CancelOnDrop::default();
@@ -99,7 +61,7 @@ impl Handle {
         encoded.await.map_err(|_| panic_error())?
     }
 
-    /// Implements [`Node::backup_to`].
+    /// Implements [`Node::backup_to`](crate::Node::backup_to).
     pub(crate) async fn backup_to<W: Write + Send + 'static>(
         &self,
         options: ReadOptions,
@@ -128,8 +90,8 @@ impl Handle {
         run_blocking(write).await
     }
 
-    /// Like [`backup`](Node::backup), but encodes the file while it is read. `format_max` is the
-    /// newest format version that the reader supports.
+    /// Like [`backup`](crate::Node::backup), but encodes the file while it is read. `format_max` is
+    /// the newest format version that the reader supports.
     pub async fn stream_backup(
         &self,
         options: ReadOptions,

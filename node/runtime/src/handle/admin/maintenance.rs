@@ -1,13 +1,12 @@
-//! Compaction on request ([`Node::snapshot`]), and the task that serves the maintenance calls of
-//! other members: requests for a snapshot, a hash of the state, the size limits of the store, and
-//! access tokens.
+//! Compaction on request ([`Node::snapshot`](crate::Node::snapshot)), and the task that serves the
+//! maintenance calls of other members: requests for a snapshot, a hash of the state, the size
+//! limits of the store, and access tokens.
 
 use super::store_limits::Announcement;
-use crate::StateMachine;
 use crate::cluster::error::Error;
 use crate::config::token::TokenHash;
 use crate::driver::{DriverRequest, IncomingCall, Service};
-use crate::handle::{Deadline, Handle, Node, RpcError, WeakHandle};
+use crate::handle::{Deadline, Handle, RpcError, WeakHandle};
 use crate::messages::control::{Call, CallError};
 use crate::messages::maintenance::{decode_response, encode_response};
 use crate::state::system::Command;
@@ -25,7 +24,7 @@ const REMOTE_SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(3_600);
 /// The interval at which a caller checks that the other member is still serving its call.
 const PROBE_INTERVAL: Duration = Duration::from_secs(3);
 
-/// The result of [`Node::snapshot`].
+/// The result of [`Node::snapshot`](crate::Node::snapshot).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct SnapshotReport {
@@ -70,33 +69,8 @@ pub(crate) enum Request {
     ReadRevocation(TokenHash),
 }
 
-impl<S: StateMachine> Node<S> {
-    /// Compacts this member's log, which discards its undo history and frees the disk space of
-    /// older snapshots and log segments. Members also compact by themselves as the log grows, so
-    /// call this method only to get space back at once. [`backup`](Self::backup) saves the data.
-    ///
-    /// A member always keeps two snapshots and the log between them, in case the newer one becomes
-    /// corrupt. To replace both, this method twice commits an empty entry and takes a snapshot. A
-    /// follower that lacks the compacted entries later catches up from a snapshot.
-    ///
-    /// Writes continue meanwhile. Only the wait for a quorum has a timeout. If the future is
-    /// dropped, a snapshot that was already requested is still saved.
-    ///
-    /// # Errors
-    /// [`Error::DiskFull`] if the snapshot does not fit on the disk, [`Error::Encode`] if the state
-    /// cannot be encoded, or [`Error::Stopped`]. [`Error::StateUnavailable`] if the state machine
-    /// is already stalled, or a [problem](Self::state_problem) blocks it for the request timeout.
-    /// The snapshot's own copy or `sync` gets at least 10 minutes.
-    ///
-    /// A member whose log lacks entries that its database has applied can't take a snapshot until a
-    /// leader has resent them. Without a quorum, it returns the error of its empty entry.
-    pub async fn snapshot(&self) -> Result<SnapshotReport, Error> {
-        self.handle.snapshot().await
-    }
-}
-
 impl Handle {
-    /// Implements [`Node::snapshot`].
+    /// Implements [`Node::snapshot`](crate::Node::snapshot).
     pub async fn snapshot(&self) -> Result<SnapshotReport, Error> {
         match self.unless_blocked(self.default_timeout(), Box::pin(self.compact())).await {
             // A failed `sync` stops the member, which may publish the reason only a moment later.
@@ -145,8 +119,8 @@ impl Handle {
         Ok(SnapshotReport { index, snapshot_bytes, disk_bytes_before, disk_bytes_after, complete })
     }
 
-    /// Runs [`snapshot`](Node::snapshot) on the member `to`, which may be this member. The error is
-    /// a message for operators.
+    /// Runs [`snapshot`](crate::Node::snapshot) on the member `to`, which may be this member. The
+    /// error is a message for operators.
     pub async fn snapshot_on(&self, to: u64) -> Result<SnapshotReport, String> {
         if to == self.id() {
             return self.snapshot().await.map_err(|error| error.to_string());

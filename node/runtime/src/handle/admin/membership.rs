@@ -4,7 +4,6 @@
 //! handle repeats the request. The change still takes effect only once, because the request
 //! includes the index of the configuration that the change applies to.
 
-use crate::StateMachine;
 use crate::cluster::error::Error;
 use crate::cluster::members::{
     Attempt, Change, ChangeOptions, LeaderRequest, LeaderResponse, Members, MembershipError,
@@ -12,85 +11,17 @@ use crate::cluster::members::{
 };
 use crate::driver::DriverRequest;
 use crate::handle::read::{Consistency, ReadOptions};
-use crate::handle::{Deadline, Effect, Handle, Node};
+use crate::handle::{Deadline, Effect, Handle};
 use holm_raft_core::{Index, bug};
 use tokio::sync::oneshot;
 
-impl<S: StateMachine> Node<S> {
-    /// Returns the cluster's members. The read is linearizable: the result includes every
-    /// membership change that was committed before the call.
-    ///
-    /// # Errors
-    /// [`Error::Unavailable`] if no leader with a quorum confirms the read before the timeout.
-    pub async fn members(&self) -> Result<Members, Error> {
-        self.handle.members().await
-    }
-
-    /// Like [`members`](Self::members), with a custom consistency level and timeout. With
-    /// [`Consistency::Local`], it works without a leader, and returns this member's latest
-    /// configuration, which may be stale.
-    ///
-    /// # Errors
-    /// As for [`read_with`](Self::read_with).
-    pub async fn members_with(&self, options: ReadOptions) -> Result<Members, Error> {
-        self.handle.members_with(options).await
-    }
-
-    /// Changes the cluster's membership and waits until the change is committed. Can be called on
-    /// any member. Returns the log index of the new configuration. If `expect` is set, the change
-    /// is made only if the current configuration has that index ([`Members::index`]).
-    ///
-    /// Dropping the future does not cancel the change.
-    ///
-    /// # Errors
-    /// [`MembershipError::Refused`] if the leader refused the change; nothing was changed. After
-    /// [`Error::Unknown`] or [`Error::Stopped`], the change may or may not take effect. After any
-    /// other error, the change never takes effect.
-    pub async fn change_members(
-        &self,
-        change: Change,
-        expect: Option<Index>,
-    ) -> Result<Index, MembershipError> {
-        self.handle.change_members(change, expect).await
-    }
-
-    /// Like [`change_members`](Self::change_members), with a custom timeout or with permission for
-    /// a change that is normally refused as a [`Risk`](crate::members::Risk), such as losing the
-    /// quorum.
-    ///
-    /// # Errors
-    /// As for [`change_members`](Self::change_members).
-    pub async fn change_members_with(
-        &self,
-        change: Change,
-        options: ChangeOptions,
-    ) -> Result<Index, MembershipError> {
-        self.handle.change_members_with(change, options).await
-    }
-
-    /// Transfers leadership to the voter `to`, or to the preferred up-to-date voter if `to` is
-    /// `None`. Can be called on any member. Waits for the new leader and returns its id.
-    ///
-    /// Proposals wait during the transfer. If the transfer fails, the old leader accepts proposals
-    /// again after two election timeouts.
-    ///
-    /// # Errors
-    /// [`MembershipError::Refused`] with the reason. The reason is [`Refusal::NotTakenOver`] if
-    /// `to` does not become leader; the transfer is not retried. [`Error::Unknown`] if the request
-    /// times out during the transfer, or if `to` is `None`, the leader's response was lost, and the
-    /// leader has not changed.
-    pub async fn transfer(&self, to: Option<u64>) -> Result<u64, MembershipError> {
-        self.handle.transfer(to).await
-    }
-}
-
 impl Handle {
-    /// Implements [`Node::members`].
+    /// Implements [`Node::members`](crate::Node::members).
     pub async fn members(&self) -> Result<Members, Error> {
         self.members_with(ReadOptions::default()).await
     }
 
-    /// Implements [`Node::members_with`].
+    /// Implements [`Node::members_with`](crate::Node::members_with).
     pub async fn members_with(&self, options: ReadOptions) -> Result<Members, Error> {
         bug!(MembersSkipReadIndex => return self.members_local().await);
         if options.consistency != Consistency::Local {
@@ -108,7 +39,7 @@ impl Handle {
         response.await.map_err(|_| self.stopped_error())
     }
 
-    /// Implements [`Node::change_members`].
+    /// Implements [`Node::change_members`](crate::Node::change_members).
     pub async fn change_members(
         &self,
         change: Change,
@@ -118,7 +49,7 @@ impl Handle {
         self.change_members_with(change, ChangeOptions { expect, ..Default::default() }).await
     }
 
-    /// Implements [`Node::change_members_with`].
+    /// Implements [`Node::change_members_with`](crate::Node::change_members_with).
     pub async fn change_members_with(
         &self,
         change: Change,
@@ -216,7 +147,7 @@ impl Handle {
         }
     }
 
-    /// Implements [`Node::transfer`].
+    /// Implements [`Node::transfer`](crate::Node::transfer).
     pub async fn transfer(&self, to: Option<u64>) -> Result<u64, MembershipError> {
         let deadline = Deadline::new(self.default_timeout());
         loop {

@@ -1,10 +1,9 @@
 //! The reports of this member and of the whole cluster.
 
 use super::maintenance::join_all;
-use crate::StateMachine;
 use crate::cluster::members::MemberRole;
 use crate::driver::DriverRequest;
-use crate::handle::{Handle, Node, RpcError};
+use crate::handle::{Handle, RpcError};
 use crate::health::diagnosis::{Diagnosis, Survey, Verdict};
 use crate::health::report::{ClusterReport, MemberReport, MemberResponse};
 use crate::health::status::Status;
@@ -22,31 +21,8 @@ const REFRESH_TIMEOUT: Duration = Duration::from_millis(100);
 const PEER_TIMEOUT: Duration = Duration::from_secs(2);
 const PEER_ROUND_TRIPS: u32 = 3;
 
-impl<S: StateMachine> Node<S> {
-    /// Returns all that this member reports about itself, including its [status](Self::status).
-    #[must_use]
-    pub fn report(&self) -> MemberReport {
-        self.handle.report()
-    }
-
-    /// Collects the reports of all members. The call needs no quorum, and waits for a member for
-    /// 2 s, or for three round trips if they take longer. Dropping the future cancels it.
-    pub async fn cluster_report(&self) -> ClusterReport {
-        self.handle.cluster_report(None).await
-    }
-
-    /// Returns the verdict and the problems that `holm status` shows, from a new
-    /// [`cluster_report`](Self::cluster_report).
-    ///
-    /// A member that is stuck or runs twice is found only by a second call, between 2 s and five
-    /// minutes after the first.
-    pub async fn diagnose(&self) -> Diagnosis {
-        self.handle.diagnose(&self.cluster_report().await)
-    }
-}
-
 impl Handle {
-    /// Implements [`Node::report`].
+    /// Implements [`Node::report`](crate::Node::report).
     pub fn report(&self) -> MemberReport {
         let mut report = self.report.with_status(&self.status.borrow());
 
@@ -108,7 +84,8 @@ impl Handle {
         Ok(report)
     }
 
-    /// Implements [`Node::cluster_report`]. `limit` can shorten the wait for the peers.
+    /// Implements [`Node::cluster_report`](crate::Node::cluster_report). `limit` can shorten the
+    /// wait for the peers.
     pub async fn cluster_report(&self, limit: Option<Duration>) -> ClusterReport {
         let wait = PEER_TIMEOUT.max(PEER_ROUND_TRIPS * self.farthest_round_trip());
         let wait = limit.map_or(wait, |limit| limit.min(wait));

@@ -1,14 +1,13 @@
-//! [`Node::verify`], which compares the members' states at one log index.
+//! [`Node::verify`](crate::Node::verify), which compares the members' states at one log index.
 //!
 //! The caller tells all members a random marker, and then proposes a clock entry with the marker as
 //! its idempotency key. Each member hashes its state when it applies that entry. The marker is
 //! only in memory, so a restart hashes nothing again.
 
 use super::maintenance::{Request, explain};
-use crate::StateMachine;
 use crate::cluster::error::Error;
 use crate::handle::member::deadline::Deadline;
-use crate::handle::{Handle, Node, Write};
+use crate::handle::{Handle, Write};
 use crate::state::envelope::{Body, Dedup};
 use crate::state::replica::system_idempotency_key;
 use crate::state::system::Command;
@@ -24,7 +23,7 @@ use std::time::Duration;
 /// The longest wait for another member's hash. The wait ends earlier if the link fails.
 const HASH_TIMEOUT: Duration = Duration::from_secs(3_600);
 
-/// The result of [`Node::verify`].
+/// The result of [`Node::verify`](crate::Node::verify).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Verification {
@@ -99,28 +98,8 @@ struct Peers {
     outdated: Vec<u64>,
 }
 
-impl<S: StateMachine> Node<S> {
-    /// Compares the states of all members at one log index, to detect a divergence: a
-    /// nondeterministic `apply`, a faulty upgrade, or a database that was changed directly.
-    ///
-    /// Each member takes a snapshot or a view, and [hashes](StateMachine::hash_state) it in the
-    /// background, so writes continue. The call takes as long as the slowest member needs to read
-    /// its whole state. The order of hash maps and differences between builds never count as a
-    /// divergence. To repair a member that differs, restart it with a new database. For a state in
-    /// memory, move its storage aside and [readmit it](crate::members::Change::Readmit).
-    ///
-    /// Dropping the future cancels the hashing on all connected members, within 30 s at worst.
-    ///
-    /// # Errors
-    /// As for [`propose`](Self::propose). Another member that is down or stalled is
-    /// [`StateComparison::Unavailable`], and so is a member whose `view` or `hash_state` fails.
-    pub async fn verify(&self) -> Result<Verification, Error> {
-        self.handle.verify().await
-    }
-}
-
 impl Handle {
-    /// Implements [`Node::verify`].
+    /// Implements [`Node::verify`](crate::Node::verify).
     pub async fn verify(&self) -> Result<Verification, Error> {
         let members = self.unless_blocked(self.default_timeout(), Box::pin(self.members())).await?;
         let members = members.without_witness().members;

@@ -6,11 +6,10 @@
 //! in the meantime stops, so a race costs availability but never causes a divergence.
 
 use super::maintenance::Request;
-use crate::StateMachine;
 use crate::cluster::capabilities::Capability;
 use crate::cluster::error::Error;
 use crate::handle::read::ReadOptions;
-use crate::handle::{Deadline, Handle, Node};
+use crate::handle::{Deadline, Handle};
 use crate::health::versions::{MemberVersion, Versions};
 use crate::state::envelope::Body;
 use crate::state::system::Command;
@@ -18,51 +17,13 @@ use holm_raft_core::bug;
 use holm_state::codec::Downgrade;
 use std::pin::Pin;
 
-impl<S: StateMachine> Node<S> {
-    /// Returns each member's build, and names the members that hold an upgrade of the state back.
-    /// The call needs no quorum, and waits for the other members until the request timeout.
-    /// Dropping the future cancels it.
-    ///
-    /// # Errors
-    /// [`Error::Witness`] on a witness, [`Error::Stopped`], or another error if this member is
-    /// overloaded.
-    pub async fn versions(&self) -> Result<Versions, Error> {
-        self.handle.versions().await
-    }
-
-    /// Returns the cluster's version of the state. By default it rises to the highest
-    /// [`STATE_VERSION`](StateMachine::STATE_VERSION) that all members support: before a new
-    /// cluster serves anything, and otherwise about a second after the last member was upgraded.
-    /// It never falls, except by a restore from a backup.
-    ///
-    /// # Errors
-    /// As for [`read`](Self::read).
-    pub async fn version(&self) -> Result<u32, Error> {
-        self.handle.version().await
-    }
-
-    /// Raises the cluster's version to at least `version`, and waits until this member has
-    /// migrated its state. The call is needed only if a member does not
-    /// [upgrade automatically](crate::NodeBuilder::upgrade_automatically).
-    ///
-    /// Every member must have confirmed that it supports the version, except a learner that is
-    /// unreachable. A member that was absent stops on its return if its build is too old.
-    ///
-    /// # Errors
-    /// [`Error::NotUpgraded`] names a member that has not confirmed. Otherwise as for
-    /// [`propose`](Self::propose); repeating the call is safe.
-    pub async fn raise_version(&self, version: u32) -> Result<(), Error> {
-        self.handle.raise_version(version).await
-    }
-}
-
 impl Handle {
-    /// Implements [`Node::version`].
+    /// Implements [`Node::version`](crate::Node::version).
     pub async fn version(&self) -> Result<u32, Error> {
         self.read_barrier(ReadOptions::default()).await.map(|()| self.system.version())
     }
 
-    /// Implements [`Node::versions`].
+    /// Implements [`Node::versions`](crate::Node::versions).
     pub async fn versions(&self) -> Result<Versions, Error> {
         self.require_data()?;
         let deadline = Deadline::new(self.default_timeout());
@@ -94,7 +55,7 @@ impl Handle {
         Ok(Versions { state_version, members })
     }
 
-    /// Implements [`Node::raise_version`].
+    /// Implements [`Node::raise_version`](crate::Node::raise_version).
     pub async fn raise_version(&self, version: u32) -> Result<(), Error> {
         self.require_data()?;
         let deadline = Deadline::new(self.default_timeout());

@@ -1,4 +1,5 @@
-//! [`Node::deliver`], the loop in which the leader passes an outbox's events to a handler.
+//! [`Node::deliver`](crate::Node::deliver), the loop in which the leader passes an outbox's events
+//! to a handler.
 
 use super::progress::Progress;
 use super::{Selector, outbox_selector};
@@ -6,7 +7,7 @@ use crate::cluster::error::Error;
 use crate::config::stop::Stop;
 use crate::driver::requests::memory_budget::MemoryBudget;
 use crate::handle::read::Watch;
-use crate::handle::{Handle, Leadership, Node};
+use crate::handle::{Handle, Leadership};
 use holm_raft_core::bug;
 use holm_raft_core::limit::Limit;
 use holm_state::outbox::read::{BATCH_EVENTS_MAX, Batch, Gap, acknowledged, next_batch};
@@ -22,43 +23,9 @@ use std::time::Duration;
 const BACKOFF_MIN: Duration = Duration::from_millis(100);
 const BACKOFF_MAX: Duration = Duration::from_secs(10);
 
-impl<S: StateMachine> Node<S> {
-    /// Passes the events of the [`Outbox`] that `select` returns to `handler`, in order and at
-    /// least once. Spawn the future on every member, once for each outbox. It is active only while
-    /// the member leads, and returns when the member has stopped. Like a `Node`, it keeps the
-    /// member running. Dropping it loses no event.
-    ///
-    /// After `handler` has succeeded, the member proposes the command that `acknowledge` builds
-    /// from the batch's last position. Apply that command with [`Outbox::acknowledge`].
-    ///
-    /// - If `handler` fails or panics, it is called again with the unacknowledged events, after a
-    ///   pause that doubles from 100 ms to 10 s. A call has no timeout.
-    /// - A leader's first batch has one event. The size doubles after a success and halves after a
-    ///   failure, so a receiver that accepts only a few events at a time still gets all of them.
-    ///   A batch has at most 1,000 events.
-    /// - The leader's [report](Self::report) has the pending events and the last error.
-    /// - When the leadership ends, the handler's future is dropped. The next leader repeats the
-    ///   unacknowledged events, and may overlap with a deposed one. A receiver detects duplicates
-    ///   by their positions.
-    /// - If the state machine pushes to an outbox that [is full](Outbox::is_full), an event may be
-    ///   lost. The next batch then has a [`gap`](Batch::gap), and the member logs an error.
-    pub fn deliver<E, F>(
-        &self,
-        select: impl Fn(&S) -> &Outbox<E> + Send + Sync + 'static,
-        acknowledge: impl Fn(u64) -> S::Command + Send + 'static,
-        handler: impl FnMut(Batch<E>) -> F + Send + 'static,
-    ) -> Pin<Box<dyn Future<Output = Stop> + Send>>
-    where
-        E: Clone + Send + Sync + 'static,
-        F: Future<Output = StateResult<()>> + Send + 'static,
-    {
-        Box::pin(Delivery::new(&self.handle, select, acknowledge, handler).run())
-    }
-}
-
 type HandlerFuture = Pin<Box<dyn Future<Output = StateResult<()>> + Send>>;
 
-/// The state of one call of [`Node::deliver`].
+/// The state of one call of [`Node::deliver`](crate::Node::deliver).
 pub(crate) struct Delivery<S: StateMachine, E> {
     node: Handle,
     /// With a budget of its own, delivery can't be starved of watches by subscribers.

@@ -2,7 +2,7 @@
 
 use super::{Selector, outbox_selector};
 use crate::cluster::error::Error;
-use crate::handle::{Handle, Node, RETRY_PAUSE, WeakHandle};
+use crate::handle::{Handle, RETRY_PAUSE, WeakHandle};
 use crate::{ReadOptions, StateMachine, Watch};
 use holm_raft_core::bug;
 use holm_state::Outbox;
@@ -14,8 +14,9 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use tokio::sync::oneshot;
 
-/// The events of an [`Outbox`], in order and each once. Created by [`Node::subscribe`]. With the
-/// feature `stream`, a subscription is a `Stream`. It does not keep the member running.
+/// The events of an [`Outbox`], in order and each once. Created by
+/// [`Node::subscribe`](crate::Node::subscribe). With the feature `stream`, a subscription is a
+/// `Stream`. It does not keep the member running.
 #[must_use = "a subscription does nothing until it is polled"]
 pub struct Subscription<S: StateMachine, E> {
     node: WeakHandle,
@@ -37,29 +38,8 @@ enum Phase<E> {
     Ended,
 }
 
-impl<S: StateMachine> Node<S> {
-    /// Streams the events after the position `after`, from the [`Outbox`] that `select` returns.
-    /// Pass 0 to start with the first event, or the last position that the consumer has seen on any
-    /// member. If this member has not reached that position, the subscription waits until the
-    /// member has caught up with the leader.
-    ///
-    /// A subscription writes nothing, and never holds up commands. A subscriber that falls behind
-    /// by more than the outbox's capacity receives a [`Gap`]. A stalled subscriber keeps one
-    /// version of the outbox in memory.
-    ///
-    /// # Errors
-    /// As for [`watch`](Self::watch), because each subscription is a watch.
-    pub fn subscribe<E: Clone + Send + Sync + 'static>(
-        &self,
-        select: impl Fn(&S) -> &Outbox<E> + Send + Sync + 'static,
-        after: u64,
-    ) -> Result<Subscription<S, E>, Error> {
-        Subscription::new(&self.handle, select, after)
-    }
-}
-
 impl<S: StateMachine, E: Clone + Send + Sync + 'static> Subscription<S, E> {
-    /// Implements [`Node::subscribe`].
+    /// Implements [`Node::subscribe`](crate::Node::subscribe).
     pub(crate) fn new(
         node: &Handle,
         select: impl Fn(&S) -> &Outbox<E> + Send + Sync + 'static,

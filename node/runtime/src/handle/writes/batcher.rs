@@ -117,15 +117,6 @@ impl<S: StateMachine> fmt::Debug for Batcher<S> {
     }
 }
 
-impl<S: StateMachine> Node<S> {
-    /// Creates a [`Batcher`], which is like a [`client`](Self::client), but faster for many
-    /// concurrent callers, because they share log entries.
-    #[must_use]
-    pub fn batcher(&self) -> Batcher<S> {
-        Batcher::new(self.client())
-    }
-}
-
 impl<S: StateMachine> Batcher<S> {
     pub(crate) fn new(client: Client<S>) -> Self {
         let queue = Queue { waiters: BTreeMap::new(), next_number: 0, has_task: false };

@@ -10,11 +10,10 @@
 //! A retry may match any of the three, in the encoding of any state version, because its first
 //! attempt may precede an upgrade.
 
-use crate::StateMachine;
 use crate::cluster::error::Error;
 use crate::config::blocking::run_blocking;
 use crate::handle::member::deadline::Settings;
-use crate::handle::{Deadline, Handle, Node};
+use crate::handle::{Deadline, Handle};
 use crate::state::envelope::{Body, Dedup, Fingerprint, IdempotencyKey};
 use crate::state::reply::AnyApplied;
 use bytes::Bytes;
@@ -61,25 +60,8 @@ impl CallerKey {
     }
 }
 
-impl<S: StateMachine> Node<S> {
-    /// Returns a handle to the same member, whose proposals with an
-    /// [idempotency key](crate::ProposeOptions::key) are compared by `fingerprint` instead of by
-    /// their command. Use it if each attempt builds a slightly different command, for example with
-    /// the time or a random id, and pass what stays the same, such as the body of the request.
-    ///
-    /// A retry with the same key and fingerprint gets the original reply. With another fingerprint,
-    /// or through a handle that has none, it fails with [`Error::KeyReused`].
-    ///
-    /// With a constant, such as `""`, the key alone identifies a command. If a key is then reused
-    /// by mistake, the second command is skipped, and gets the first reply.
-    #[must_use]
-    pub fn with_fingerprint(&self, fingerprint: impl AsRef<[u8]>) -> Self {
-        self.handle.with_fingerprint(fingerprint.as_ref()).into_node()
-    }
-}
-
 impl Handle {
-    /// Implements [`Node::with_fingerprint`].
+    /// Implements [`Node::with_fingerprint`](crate::Node::with_fingerprint).
     pub(crate) fn with_fingerprint(&self, fingerprint: &[u8]) -> Self {
         let settings = Settings { fingerprint: Some(digest(fingerprint)), ..self.settings };
         Self { settings, ..self.clone() }
@@ -161,7 +143,7 @@ fn derive(body: &Body, label: &str, hash: &[u8]) -> Fingerprint {
 mod tests {
     use super::*;
     use crate::testing::{Cluster, Counter};
-    use crate::{Applied, ProposeOptions};
+    use crate::{Applied, Node, ProposeOptions};
     use std::collections::HashSet;
 
     /// Proposes `encoding` as if it were one of the encodings of the hash set `0..items`.

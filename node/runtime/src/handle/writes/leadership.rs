@@ -5,22 +5,22 @@ use crate::cluster::error::Error;
 use crate::handle::member::Shared;
 use crate::handle::member::deadline::{Deadline, Settings};
 use crate::handle::read::ReadOptions;
-use crate::handle::{Handle, Node, ProposeOptions};
+use crate::handle::{Handle, ProposeOptions};
 use crate::health::status::Status;
 use crate::state::reply::Applied;
 use holm_raft_core::{Term, bug};
 use std::fmt;
 use std::marker::PhantomData;
 
-/// One term of this member as the leader. Returned by [`Node::lead`].
+/// One term of this member as the leader. Returned by [`Node::lead`](crate::Node::lead).
 ///
 /// A command that is proposed through this handle is appended by this member in this term, or not
 /// at all. It is therefore never applied after a command of a later leader.
 ///
 /// A `Leadership` is not a lease. A paused or partitioned member learns late that it was deposed,
 /// so two members may briefly both hold one. To protect a resource outside the cluster, pass it the
-/// [`term`](Self::term), and let it reject lower terms than it has seen. Like a [`Node`], the
-/// handle keeps the member running.
+/// [`term`](Self::term), and let it reject lower terms than it has seen. Like a
+/// [`Node`](crate::Node), the handle keeps the member running.
 ///
 /// ```
 /// # extern crate holm_runtime as holm;
@@ -76,18 +76,6 @@ pub struct Leadership<S: StateMachine> {
     state_machine: PhantomData<fn() -> S>,
 }
 
-impl<S: StateMachine> Node<S> {
-    /// Waits until this member is the leader and has applied all entries of earlier terms. There is
-    /// no timeout: on a member that is never elected, the future stays pending. Dropping the future
-    /// has no effect on the member. [`Leadership`] shows the loop to run on every member.
-    ///
-    /// # Errors
-    /// [`Error::Stopped`].
-    pub async fn lead(&self) -> Result<Leadership<S>, Error> {
-        Leadership::wait(&self.handle).await
-    }
-}
-
 impl Shared {
     /// Waits until `condition` returns a value. Only changes of leadership cause a new check.
     pub(crate) async fn wait_for_status<T>(&self, condition: impl Fn(&Status) -> Option<T>) -> T {
@@ -108,7 +96,7 @@ fn own_term(status: &Status) -> Option<u64> {
 }
 
 impl<S: StateMachine> Leadership<S> {
-    /// Implements [`Node::lead`].
+    /// Implements [`Node::lead`](crate::Node::lead).
     pub(crate) async fn wait(node: &Handle) -> Result<Self, Error> {
         node.require_data()?;
 
@@ -154,11 +142,12 @@ impl<S: StateMachine> Leadership<S> {
         self.node.wait_for_status(has_ended).await;
     }
 
-    /// Like [`Node::propose`], but the command is never forwarded, and never appended in a later
-    /// term. A command that was appended before the leadership ended may still succeed.
+    /// Like [`Node::propose`](crate::Node::propose), but the command is never forwarded, and never
+    /// appended in a later term. A command that was appended before the leadership ended may still
+    /// succeed.
     ///
     /// # Errors
-    /// [`Error::NotLeader`], or as for [`Node::propose`].
+    /// [`Error::NotLeader`], or as for [`Node::propose`](crate::Node::propose).
     pub async fn propose(&self, command: S::Command) -> Result<Applied<S::Reply>, Error> {
         self.propose_with(command, ProposeOptions::default()).await
     }
@@ -176,16 +165,18 @@ impl<S: StateMachine> Leadership<S> {
         Ok(self.node.submit(write).await?.downcast())
     }
 
-    /// Returns a handle to the same leadership, as [`Node::with_fingerprint`] does for a member.
+    /// Returns a handle to the same leadership, as
+    /// [`Node::with_fingerprint`](crate::Node::with_fingerprint) does for a member.
     #[must_use]
     pub fn with_fingerprint(&self, fingerprint: impl AsRef<[u8]>) -> Self {
         Self::new(self.node.with_fingerprint(fingerprint.as_ref()), self.term)
     }
 
-    /// Like [`Node::propose_batch`], with the restrictions of [`propose`](Self::propose).
+    /// Like [`Node::propose_batch`](crate::Node::propose_batch), with the restrictions of
+    /// [`propose`](Self::propose).
     ///
     /// # Errors
-    /// [`Error::NotLeader`], or as for [`Node::propose_batch`].
+    /// [`Error::NotLeader`], or as for [`Node::propose_batch`](crate::Node::propose_batch).
     pub async fn propose_batch(
         &self,
         commands: impl IntoIterator<Item = S::Command>,

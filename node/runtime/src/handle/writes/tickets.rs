@@ -103,15 +103,6 @@ const TTL_MIN: Duration = Duration::from_secs(1);
 /// The longest lifetime of a ticket: 400 days.
 const TTL_MAX: Duration = Duration::from_secs(400 * 24 * 3600);
 
-impl<S: StateMachine> Node<S> {
-    /// Returns the one-time tickets for `purpose`, a string of 1 to 64 bytes. A ticket is valid
-    /// only for the purpose that it was issued for.
-    #[must_use]
-    pub fn tickets(&self, purpose: &str) -> Tickets<S> {
-        Tickets::new(&self.handle, purpose)
-    }
-}
-
 impl Handle {
     /// Like [`Node::tickets`].
     pub(crate) fn tickets(&self, purpose: &str) -> Tickets<Untyped> {

@@ -1,11 +1,8 @@
-//! The methods of `Node` and `NodeBuilder` for the built-in [`Store`]. No other module of the
-//! runtime names the store.
-
-mod keys;
+//! Encodes and proposes the store's commands outside `store::Command`, and decodes their replies.
 
 use crate::cluster::error::Error;
 use crate::handle::writes::fingerprint::CallerKey;
-use crate::handle::{Handle, Node, NodeBuilder, ProposeOptions, Write, check_size};
+use crate::handle::{Handle, ProposeOptions, Write, check_size};
 use crate::state::envelope::Body;
 use crate::state::reply::{AnyApplied, Applied};
 use crate::state::system::claims::Fence;
@@ -17,57 +14,14 @@ use holm_state::extension::Extension;
 use holm_store::courier_state::error::CourierError;
 use holm_store::courier_state::{Step, StepReply};
 use holm_store::store::edit::Edit;
-use holm_store::store::{Change, Changed, Store, Transaction, TransactionReply, remote, upgrade};
+use holm_store::store::{Changed, Transaction, TransactionReply, remote, upgrade};
 use serde::de::DeserializeOwned;
 use std::borrow::Cow;
 use std::time::Duration;
 
-impl NodeBuilder<Store> {
-    /// Limits the size of the store, as counted by [`Store::bytes`]. The member rejects a command
-    /// with [`Error::StoreFull`] if the command would grow the store
-    /// beyond this limit, or beyond a lower limit of another member. Reads, and commands that do
-    /// not grow the store, always work. Default: no limit.
-    ///
-    /// Commands are checked before they are proposed, so set a limit on every member. Concurrent
-    /// writes through several members can exceed the limit by the size of the writes in flight.
-    pub fn store_bytes_max(mut self, bytes: u64) -> Self {
-        self.options.store_bytes_max = Some(bytes);
-        self
-    }
-}
-
-impl Node<Store> {
-    /// Changes several keys atomically, and waits until this member has applied the change.
-    ///
-    /// # Errors
-    /// As for [`propose`](Self::propose).
-    pub async fn change_keys(
-        &self,
-        change: &Change,
-        options: ProposeOptions,
-    ) -> Result<Applied<Changed>, Error> {
-        self.handle.propose_extension(change.encode(), None, options).await
-    }
-
-    /// Proposes a `step`, a command for a courier, and waits until this member has applied the
-    /// step. A courier exchanges data with a remote cluster through files, called bundles. A
-    /// [`Step::Request`] is assigned an id. `fence` works as for [`transact`](Self::transact).
-    ///
-    /// # Errors
-    /// As for [`transact`](Self::transact).
-    pub async fn courier(
-        &self,
-        step: &remote::Step,
-        fence: Option<Fence>,
-        options: ProposeOptions,
-    ) -> Result<Applied<Result<StepReply, CourierError>>, Error> {
-        self.handle.propose_step(step, fence, options).await
-    }
-}
-
 impl Handle {
-    /// Implements [`Node::transact`].
-    pub(crate) async fn transact(
+    /// Implements [`Node::transact`](crate::Node::transact).
+    pub(super) async fn transact(
         &self,
         transaction: &Transaction,
         fence: Option<Fence>,
@@ -85,8 +39,8 @@ impl Handle {
         self.propose_extension(edit, fence, options).await
     }
 
-    /// Implements [`Node::courier`].
-    pub(crate) async fn propose_step(
+    /// Implements [`Node::courier`](crate::Node::courier).
+    pub(super) async fn propose_step(
         &self,
         step: &remote::Step,
         fence: Option<Fence>,
@@ -125,7 +79,7 @@ impl Handle {
 
     /// Proposes an encoded command of an extension (a numbered group of store commands), and
     /// decodes the reply. With a `fence`, the command is applied only while that claim is valid.
-    pub(crate) async fn propose_extension<R: DeserializeOwned>(
+    pub(super) async fn propose_extension<R: DeserializeOwned>(
         &self,
         command: Vec<u8>,
         fence: Option<Fence>,
@@ -174,6 +128,7 @@ fn encode(step: &remote::Step) -> Result<Vec<u8>, Error> {
 mod tests {
     use super::*;
     use crate::testing::Cluster;
+    use holm_store::store::Store;
 
     #[tokio::test(start_paused = true)]
     async fn courier_request_retry_gets_first_reply() {
