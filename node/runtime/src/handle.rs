@@ -1,4 +1,5 @@
-//! [`Node`], the handle through which an application uses a running member.
+//! [`Node`], the handle through which an application uses a running member, and the code behind
+//! its methods. The methods themselves are in `node.rs`.
 //!
 //! A handle owns no Raft state. Each method sends a `DriverRequest` to the driver (the task that
 //! runs Raft for the member) and waits for the response. Concurrent proposals or reads share one
@@ -53,23 +54,14 @@ use std::time::Duration;
 ///
 /// Every operation works on every member: a follower forwards proposals and membership changes to
 /// the leader, and waits through an election if necessary. Operations that depend on other members
-/// fail after [`Config::request_timeout`](crate::Config::request_timeout). After a timeout, a
-/// proposal may still take effect, so retry it only with an idempotency key or through a
-/// [`Client`](crate::Client).
+/// fail after [`Config::request_timeout`](crate::Config::request_timeout).
 ///
-/// - Write: [`propose`](Self::propose), [`propose_with`](Self::propose_with),
-///   [`propose_batch`](Self::propose_batch), [`client`](Self::client), [`lead`](Self::lead).
-/// - Read: [`read`](Self::read), [`read_lease`](Self::read_lease), [`read_from`](Self::read_from),
-///   [`read_local`](Self::read_local), [`watch`](Self::watch).
-/// - Events: [`subscribe`](Self::subscribe), [`deliver`](Self::deliver).
-/// - Membership: [`members`](Self::members), [`change_members`](Self::change_members),
-///   [`invite`](Self::invite), [`transfer`](Self::transfer).
-/// - Operations: [`status`](Self::status), [`metrics`](Self::metrics), [`backup`](Self::backup),
-///   [`snapshot`](Self::snapshot), [`verify`](Self::verify), [`version`](Self::version),
-///   [`change_secrets`](Self::change_secrets).
-/// - Calls to other members: [`call`](Self::call), [`serve_calls`](Self::serve_calls).
-/// - Rendezvous: [`placement`](Self::placement), [`claim`](Self::claim).
-/// - Web users: [`sessions`](Self::sessions), [`tickets`](Self::tickets).
+/// The methods are in sections: starting and stopping, writing, reading, events, members,
+/// monitoring, maintenance, sessions and claims, calls between members, and the built-in store.
+///
+/// To monitor a member, use [`status`](Self::status) to wait for a change, [`report`](Self::report)
+/// for every fact, [`metrics`](Self::metrics) for counters, and [`diagnose`](Self::diagnose) for
+/// the verdict.
 ///
 /// # Example
 ///

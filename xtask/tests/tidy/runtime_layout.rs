@@ -1,6 +1,7 @@
-//! The parts of the driver and of the handle. Each imports only from those that follow it here.
+//! The layout of the runtime. Each part of the driver and of the handle imports only from those
+//! that follow it here.
 
-use super::check_layers;
+use super::{check_layers, sources};
 
 #[test]
 fn driver_imports_run_one_way() {
@@ -20,4 +21,21 @@ fn handle_imports_run_one_way() {
         "remote events join writes admin internals read member",
         is_exported,
     );
+}
+
+/// A method anywhere else would be missing from the table of contents, and from its sections.
+#[test]
+fn node_has_methods_only_in_its_two_files() {
+    let is_inherent_impl = |line: &str| {
+        let names_node = line.contains(" Node<") || line.contains("::Node<");
+        line.trim_start().starts_with("impl") && names_node && !line.contains(" for ")
+    };
+
+    let mut files = sources();
+    files.retain(|name, text| {
+        name.starts_with("node/runtime/") && text.lines().any(is_inherent_impl)
+    });
+
+    let names: Vec<String> = files.into_keys().collect();
+    assert_eq!(names, ["node/runtime/src/node.rs", "node/runtime/src/node/store.rs"]);
 }
