@@ -32,7 +32,7 @@ use crate::node_sim::context::{RunState, limits};
 use crate::node_sim::schedule::call::{Call, CallKind};
 use crate::node_sim::world::member::{Member, configured};
 use holm_runtime::handle::NodeInternals;
-use holm_runtime::rendezvous::Fence;
+use holm_runtime::rendezvous::{ClaimError, Fence};
 use holm_runtime::store::{Command, Put, Store, Transaction};
 use holm_runtime::{Applied, Error, Node, ProposeOptions};
 use model::{Model, Point};
@@ -191,6 +191,13 @@ async fn propose(
 
     let Method { options, fence, is_alternative } = method;
     match write {
+        Write::Command(command) if let Some(fence) = fence.clone() => {
+            let result = node.propose_fenced(fence, command.clone(), options).await;
+            result.map(convert).map_err(|error| match error {
+                ClaimError::Node(error) => error,
+                _ => Error::ClaimOver,
+            })
+        }
         Write::Command(command) if is_alternative && options.key.is_none() => {
             let session = node.client();
             session.propose(command.clone()).await.map(convert)
@@ -208,9 +215,9 @@ async fn propose(
             node.transact(transaction, fence, options).await.map(convert)
         }
         Write::Renewal(renewal) => node.renew_key(renewal, fence, options).await.map(convert),
-        Write::DeleteCounter(name) => node.delete_counter(name, None, options).await.map(count),
+        Write::DeleteCounter(name) => node.delete_counter(name, fence, options).await.map(count),
         Write::DeleteCounters(prefix) => {
-            node.delete_counters(prefix, None, options).await.map(count)
+            node.delete_counters(prefix, fence, options).await.map(count)
         }
     }
 }
@@ -387,7 +394,8 @@ impl NodeClient {
         let fence = Some(claim.fence().clone());
 
         let mut draw = || {
-            let kind = random.pick(&[CallKind::StoreTransact, CallKind::StoreRenew]);
+            let kind =
+                random.pick(&[CallKind::StoreTransact, CallKind::StoreRenew, CallKind::StoreAdd]);
             let write = with_model(|model| generate::write(Call { kind, ..call }, model, random));
             let options = ProposeOptions::default();
             (write, Method { options, fence: fence.clone(), is_alternative: random.one_in(2) })
