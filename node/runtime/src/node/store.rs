@@ -13,7 +13,6 @@ use holm_store::store::edit::Edit;
 use holm_store::store::{
     Change, Changed, Renewal, RenewalReply, Store, Transaction, TransactionReply, remote,
 };
-use std::borrow::Cow;
 
 /// # The built-in store
 ///
@@ -56,7 +55,7 @@ impl Node<Store> {
         fence: Option<Fence>,
         options: ProposeOptions,
     ) -> Result<Applied<RenewalReply>, Error> {
-        let edit = Edit::Renewal(Cow::Borrowed(renewal));
+        let edit = Edit::Renewal(renewal);
         self.handle.propose_extension(edit.encode(), fence, options).await
     }
 
@@ -71,7 +70,7 @@ impl Node<Store> {
         fence: Option<Fence>,
         options: ProposeOptions,
     ) -> Result<Applied<bool>, Error> {
-        let edit = Edit::DeleteCounter(name.into());
+        let edit = Edit::DeleteCounter(name);
         self.handle.propose_extension(edit.encode(), fence, options).await
     }
 
@@ -85,7 +84,7 @@ impl Node<Store> {
         fence: Option<Fence>,
         options: ProposeOptions,
     ) -> Result<Applied<u64>, Error> {
-        let edit = Edit::DeleteCounters(prefix.into());
+        let edit = Edit::DeleteCounters(prefix);
         self.handle.propose_extension(edit.encode(), fence, options).await
     }
 

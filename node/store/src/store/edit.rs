@@ -6,7 +6,6 @@ use holm_raft_core::bug;
 use holm_state::codec::{decode, encode};
 use holm_state::extension::Extension;
 use serde::{Deserialize, Serialize};
-use std::borrow::Cow;
 use std::collections::BTreeSet;
 use std::ops::Bound::Included;
 use std::time::Duration;
@@ -85,12 +84,12 @@ pub enum RenewalReply {
 
 /// A command of this module, to be proposed.
 pub enum Edit<'a> {
-    Transaction(Cow<'a, Transaction>),
-    Renewal(Cow<'a, Renewal>),
+    Transaction(&'a Transaction),
+    Renewal(&'a Renewal),
     /// The reply is whether the counter existed.
-    DeleteCounter(Cow<'a, str>),
+    DeleteCounter(&'a str),
     /// Deletes the counters with a prefix. The reply is their number, a `u64`.
-    DeleteCounters(Cow<'a, str>),
+    DeleteCounters(&'a str),
 }
 
 /// The variant of an [`Edit`], which follows [`TAG`] in the log.
@@ -344,11 +343,11 @@ mod tests {
     fn edits_match_golden_bytes() {
         let mut transaction = Transaction::delete_prefix("p");
         transaction.keep_ttl.insert("k".into());
-        let transaction = Edit::Transaction(Cow::Owned(transaction)).encode();
-        let renewal = Edit::Renewal(Cow::Owned(Renewal::new("k", 5))).encode();
+        let transaction = Edit::Transaction(&transaction).encode();
+        let renewal = Edit::Renewal(&Renewal::new("k", 5)).encode();
         assert_eq!(transaction, b"\x06\x00\x00\x00\x00\x01\x01p\x01\x01k");
         assert_eq!(renewal, b"\x06\x01\x01k\x05\x00");
-        assert_eq!(Edit::DeleteCounter("k".into()).encode(), b"\x06\x02\x01k");
-        assert_eq!(Edit::DeleteCounters("p".into()).encode(), b"\x06\x03\x01p");
+        assert_eq!(Edit::DeleteCounter("k").encode(), b"\x06\x02\x01k");
+        assert_eq!(Edit::DeleteCounters("p").encode(), b"\x06\x03\x01p");
     }
 }

@@ -111,7 +111,6 @@ mod tests {
     use holm_raft_core::{LogTime, split_mix};
     use holm_state::codec::{decode, encode};
     use holm_state::machine::{Position, StateMachine};
-    use std::borrow::Cow;
 
     /// Generates an encoded command that affects a few of 20 names.
     fn random_command(seed: &mut u64) -> Vec<u8> {
@@ -125,7 +124,7 @@ mod tests {
         match kind {
             0 => command(Command::Put { key, value, expect: None }),
             1 => command(Command::Delete { key, expect: None }),
-            2 if ttl_ms == Some(1) => edit::Edit::DeleteCounters(key.into()).encode(),
+            2 if ttl_ms == Some(1) => edit::Edit::DeleteCounters(&key).encode(),
             2 => command(Command::Add { name: key, by: 1 }),
             3 => {
                 let put = [(key, Put { value, ttl_ms })].into();
@@ -139,7 +138,7 @@ mod tests {
             6 => {
                 let mut transaction = Transaction::delete_prefix(other + "kkkkkkkk");
                 transaction.change.put.insert(key, Put { value, ttl_ms });
-                edit::Edit::Transaction(Cow::Owned(transaction)).encode()
+                edit::Edit::Transaction(&transaction).encode()
             }
             _ => {
                 let write = remote::Write { key, value: Some(value), ..<_>::default() };
@@ -182,9 +181,9 @@ mod tests {
         let change = Change { delete: ["k".into()].into(), ..Change::default() };
         assert_eq!(Store::growth_max(&encode(&delete, Vec::new()).unwrap()), 0);
         assert_eq!(Store::growth_max(&upgrade::encode(&change.encode())), 0);
-        let by_prefix = edit::Edit::Transaction(Cow::Owned(Transaction::delete_prefix("k")));
+        let by_prefix = edit::Edit::Transaction(&Transaction::delete_prefix("k"));
         assert_eq!(Store::growth_max(&by_prefix.encode()), 0);
-        let renewal = edit::Edit::Renewal(Cow::Owned(Renewal::new("k", 1)));
+        let renewal = edit::Edit::Renewal(&Renewal::new("k", 1));
         assert_eq!(Store::growth_max(&renewal.encode()), 0);
     }
 }

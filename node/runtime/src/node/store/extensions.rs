@@ -16,7 +16,6 @@ use holm_store::courier_state::{Step, StepReply};
 use holm_store::store::edit::Edit;
 use holm_store::store::{Changed, Transaction, TransactionReply, remote, upgrade};
 use serde::de::DeserializeOwned;
-use std::borrow::Cow;
 use std::time::Duration;
 
 impl Handle {
@@ -35,7 +34,7 @@ impl Handle {
             return Ok(Applied { reply: reply.into(), index });
         }
 
-        let edit = Edit::Transaction(Cow::Borrowed(transaction)).encode();
+        let edit = Edit::Transaction(transaction).encode();
         self.propose_extension(edit, fence, options).await
     }
 

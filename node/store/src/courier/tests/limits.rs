@@ -6,7 +6,6 @@ use crate::store::edit::Edit;
 use holm_state::Table;
 use holm_state::collections::table::TOMBSTONES_MAX;
 use holm_transport::PublicKey;
-use std::borrow::Cow;
 
 /// Repeats `step` until a limit rejects it. Returns the number of successes and the limit's name.
 fn until_refused<T>(mut step: impl FnMut(u16) -> Result<T, CourierError>) -> (u16, &'static str) {
@@ -99,7 +98,7 @@ fn huge_prefix_deletion_reaches_replica() {
     plant.import_plain(&harbour.export_plain());
     harbour.import_plain(&plant.export_plain());
     (0..TOMBSTONES_MAX).for_each(|count| harbour.put(&format!("out/a{count}"), "v"));
-    let deletion = Edit::Transaction(Cow::Owned(Transaction::delete_prefix("out/a")));
+    let deletion = Edit::Transaction(&Transaction::delete_prefix("out/a"));
     harbour.store.apply_extension(&deletion.encode(), Index(9)).unwrap();
     plant.import_plain(&harbour.export_plain());
     assert_eq!(plant.imported(), ["out/b@2"]);
