@@ -1,5 +1,5 @@
-//! `Node::require`, which precedes the use of any feature that a member may lack, and the task that
-//! upgrades the state once all members are ready.
+//! `Handle::require`, which precedes the use of any feature that a member may lack, and the task
+//! that upgrades the state once all members are ready.
 
 #[cfg(test)]
 mod tests;
