@@ -7,8 +7,14 @@ export CARGO_TERM_COLOR=never
 export CARGO_TARGET_DIR=${CARGO_TARGET_DIR:-$PWD/target}
 PATH=$PATH:/usr/sbin:$PWD/target/tools/bin
 
-# An incremental build costs more at first, and CI builds only once.
-[ -z "${CI:-}" ] || export CARGO_INCREMENTAL=0
+# Incremental builds and small codegen units make an edit cheap and the first build costly. CI builds
+# only once.
+simulator=(--locked)
+if [ -n "${CI:-}" ]; then
+    export CARGO_INCREMENTAL=0
+    simulator+=(--config profile.sim.codegen-units=1)
+    simulator+=(--config profile.sim.package.holm-sim.codegen-units=1)
+fi
 
 # The examples depend on `holm` as a user's program does, so they are a separate workspace.
 # Optimizing them would take longer than it saves.
