@@ -1,4 +1,4 @@
-//! The replicated command that upgrades a [`Store`] to a newer [`Extension`], a level of features
+//! The replicated command that upgrades a `Store` to a newer [`Extension`], a level of features
 //! that every member must support. Older binaries can decode neither this command nor later
 //! snapshots, so they stop instead of diverging.
 
