@@ -142,30 +142,3 @@ async fn fingerprints_of_hash_sets_match_golden_bytes() {
     assert_stored(&node, &["command", "fenced command"], "991e1dad154ee53754df736ee35c7260");
     assert_stored(&node, &["batch"], "244b5fc3dc31b404401932136fb03193");
 }
-
-#[tokio::test(start_paused = true)]
-async fn sizes_of_futures() {
-    let node = Cluster::<Store>::start(1).await.take(1);
-    let add = || Command::Add { name: "n".into(), by: 1 };
-    let fence = crate::rendezvous::Fence { key: "k".into(), token: 1 };
-    let change = Change::default();
-    let session = crate::handle::remote::SessionId {
-        history: crate::handle::remote::member::own_history(&node.handle),
-        index: crate::Index(1),
-    };
-    let position = crate::handle::remote::SessionPosition { session, number: 1, acknowledged: 0 };
-    let sizes = [
-        ("propose", size_of_val(&node.propose(add()))),
-        ("propose_with", size_of_val(&node.propose_with(add(), key("k")))),
-        ("batch", size_of_val(&node.propose_batch([add()]))),
-        ("fenced", size_of_val(&node.propose_fenced(fence, add(), key("k")))),
-        ("change", size_of_val(&node.change_keys(&change, key("k")))),
-        ("client", size_of_val(&node.client().propose(add()))),
-        ("batcher", size_of_val(&node.batcher().propose(add()))),
-        (
-            "remote",
-            size_of_val(&crate::handle::remote::member::propose(&node, position, add(), None)),
-        ),
-    ];
-    println!("{sizes:?}");
-}
