@@ -72,7 +72,7 @@ impl Limits {
 
     /// Enlarges the member's queues by one read for each long poll. One change can wake them all,
     /// and neither they nor other requests may then be refused.
-    pub(crate) fn make_room_for_long_polls(&self, config: &mut Config) {
+    pub(crate) fn allow_for_long_polls(&self, config: &mut Config) {
         let reads = self.long_polls_max().min(*settings::CONNECTIONS.end());
         config.inbox_requests_max += reads;
         config.waiting_requests_max += reads;

@@ -134,7 +134,7 @@ async fn run_member(
     let transfer_ticks = member.election_ticks.saturating_mul(TRANSFER_ELECTION_TIMEOUTS);
     let drain_timeout = drain_timeout(member.tick * transfer_ticks);
 
-    admin.gate.limits().make_room_for_long_polls(&mut member);
+    admin.gate.limits().allow_for_long_polls(&mut member);
     let store_limit = StoreLimit::new(store_bytes_max, &member, admin.tls.is_some());
 
     let builder = bootstrap.apply(Node::builder(member)).store_bytes_max(store_limit.bytes_max);

@@ -334,7 +334,7 @@ impl StartOptions {
         let automatic_version = if self.upgrades_automatically { capabilities.version } else { 0 };
         capabilities.automatic_version = automatic_version;
 
-        make_room_for_watches(&mut config);
+        enlarge_inbox_for_watches(&mut config);
 
         // The driver takes `config` and `env`, so first copy what the handle needs.
         let settings = Settings { automatic_version, ..Settings::from_config(&config) };
@@ -397,7 +397,7 @@ impl StartOptions {
 
 /// Enlarges the inbox for the streams beyond the default. All streams may resume at once, and must
 /// not crowd out proposals and reads.
-fn make_room_for_watches(config: &mut Config) {
+fn enlarge_inbox_for_watches(config: &mut Config) {
     let extra_watches = config.watches_max.saturating_sub(Config::DEFAULT_WATCHES_MAX);
     let requests_max = config.inbox_requests_max.saturating_add(extra_watches);
 

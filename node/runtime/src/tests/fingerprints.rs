@@ -118,7 +118,7 @@ async fn supplied_fingerprints_match_golden_bytes() {
     assert_stored(&node, &["empty"], "0a0021a4bdaeb7a2ab15e8cbae20ee13");
 }
 
-/// A caller may start to supply fingerprints while its retries are under way.
+/// A caller may start to supply fingerprints while its retries are in flight.
 #[tokio::test(start_paused = true)]
 async fn supplied_fingerprint_matches_equal_write_without_one() {
     let node = Cluster::<Store>::start(1).await.take(1);

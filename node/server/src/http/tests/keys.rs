@@ -228,7 +228,7 @@ async fn simultaneous_long_polls_are_all_served() {
     let configure = |config: &mut Config| {
         config.inbox_requests_max = 16;
         config.waiting_requests_max = 16;
-        Limits::default().make_room_for_long_polls(config);
+        Limits::default().allow_for_long_polls(config);
     };
     let node = Cluster::<Store>::start_with(1, configure).await.take(1);
     let router = Dispatcher::new(Arc::default(), node);
