@@ -3,7 +3,7 @@
 mod client;
 mod tls;
 
-use super::{Failure, print, settings};
+use super::{Failure, print};
 use clap::{ArgGroup, Args};
 use holm_runtime::cluster::topology::{FileError, MEMBER_PORT, Member, Topology, with_port};
 use holm_runtime::config::admin_token::{AUTH_OFF_TOML, add_admin_tokens, append_settings};
@@ -128,7 +128,7 @@ pub(super) fn run(args: &InitArgs) -> Result<(), Failure> {
     let topology = build_topology(args).map_err(Failure::usage)?;
     tls::check_hosts(&args.host, &topology).map_err(Failure::usage)?;
     check_dir(dir).map_err(Failure::usage)?;
-    let auth = settings::from_env(None)?.auth;
+    let auth = auth_from_env()?;
 
     let setup = Setup::generate(&args.cluster, topology);
     let create = || {
@@ -148,6 +148,16 @@ pub(super) fn run(args: &InitArgs) -> Result<(), Failure> {
     })?;
 
     print((next_steps(&setup, dir, &args.cluster) + &client_steps).as_bytes())
+}
+
+/// Reads `HOLM_AUTH`, with which a new member gets `auth = "off"` in place of a token. The other
+/// variables are meant for `holm serve`, and may not be valid yet.
+fn auth_from_env() -> Result<Option<Off>, Failure> {
+    match std::env::var_os("HOLM_AUTH").filter(|value| !value.is_empty()) {
+        None => Ok(None),
+        Some(value) if value == "off" => Ok(Some(Off::Off)),
+        Some(_) => Err(Failure::usage("HOLM_AUTH: the only value is `off`; correct or unset it")),
+    }
 }
 
 /// Creates a cluster that serves plain HTTP on loopback. Returns the instructions for clients.

@@ -79,6 +79,8 @@ fn init_turns_authentication_off_only_on_request() {
     init("--dir tls --tls", "off").ok();
     assert_contains(&config("tls"), "[[tokens]]");
     init("--dir typo", "on").fails(2, "HOLM_AUTH");
+    init("--dir unset", "").env("HOLM_NODE", "holm-0").ok();
+    assert!(root.path().join("unset/node1/admin.token").exists());
 }
 
 #[test]
