@@ -163,8 +163,8 @@ pub enum RecoverError {
     },
     /// A data voter has connected without reporting its log in time. That log may be newer.
     #[error(
-        "member {node} has connected but not responded, and may have a newer log; try again with \
-         a longer wait or, if it hangs, stop it and compare its log with this member's"
+        "member {node} has connected but not responded, and may have a newer log; end any \
+         recovery that runs there, wait longer, or stop that member and compare the two logs"
     )]
     #[non_exhaustive]
     NoResponse {
