@@ -111,14 +111,22 @@ enum TunnelError {
     SocksLogin(u8),
 }
 
-/// The error of a dial that the proxy's rules forbid.
+/// The error of a dial that has not got past the proxy, and so says nothing about its target.
 #[derive(Debug, thiserror::Error)]
-#[error("{0}")]
-struct Refusal(String);
+#[error("{text}")]
+struct Blocked {
+    text: String,
+    /// Whether the proxy's rules forbid the dial.
+    is_refusal: bool,
+}
+
+fn as_blocked(error: &io::Error) -> Option<&Blocked> {
+    error.get_ref()?.downcast_ref()
+}
 
 /// Returns whether a dial has failed because a proxy's rules forbid it.
 pub(crate) fn is_refusal(error: &io::Error) -> bool {
-    error.get_ref().is_some_and(|cause| cause.is::<Refusal>())
+    as_blocked(error).is_some_and(|blocked| blocked.is_refusal)
 }
 
 impl Proxy {
@@ -208,6 +216,12 @@ impl Proxy {
         })
     }
 
+    /// Returns whether a dial has failed before any proxy tried to reach its target.
+    #[must_use]
+    pub fn has_blocked(error: &io::Error) -> bool {
+        as_blocked(error).is_some()
+    }
+
     /// Asks the proxy at the other end of `stream` for a tunnel to `target`.
     async fn open_tunnel(&self, stream: &mut Stream, target: &Target) -> Result<(), TunnelError> {
         let Stream { reader, writer, .. } = stream;
@@ -290,11 +304,17 @@ impl ProxiedNetwork {
             Err(_) => {}
         }
 
-        result.map_err(|error| match error {
-            TunnelError::HttpStatus(403 | 405) | TunnelError::SocksReply(SOCKS_NOT_ALLOWED) => {
-                io::Error::other(Refusal(describe(&error)))
+        result.map_err(|error| {
+            let text = describe(&error);
+            match error {
+                TunnelError::HttpStatus(403 | 405) | TunnelError::SocksReply(SOCKS_NOT_ALLOWED) => {
+                    io::Error::other(Blocked { text, is_refusal: true })
+                }
+                TunnelError::HttpStatus(500..=599) | TunnelError::SocksReply(_) => {
+                    io::Error::other(text)
+                }
+                _ => io::Error::other(Blocked { text, is_refusal: false }),
             }
-            _ => io::Error::other(describe(&error)),
         })
     }
 
@@ -304,7 +324,10 @@ impl ProxiedNetwork {
         let mut backoff = self.backoff.lock().unwrap_or_else(PoisonError::into_inner);
         let Some(backoff) = backoff.as_mut() else { return Ok(LOGIN_BACKOFF_MIN) };
         if Instant::now() < backoff.retry_at {
-            return Err(io::Error::other(backoff.error.clone()));
+            return Err(io::Error::other(Blocked {
+                text: backoff.error.clone(),
+                is_refusal: false,
+            }));
         }
 
         // This attempt is the retry, so keep other dials from repeating a wrong password meanwhile.

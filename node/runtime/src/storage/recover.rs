@@ -171,6 +171,18 @@ pub enum RecoverError {
         /// The id of the member that has not responded.
         node: u64,
     },
+    /// The proxy is unreachable, or refuses this member. A quorum may run behind it.
+    #[error(
+        "member {node} may still run, but {problem}; repair the proxy or, if the members behind it \
+         are lost, recover without one"
+    )]
+    #[non_exhaustive]
+    Proxy {
+        /// The id of a voter that could not be dialed.
+        node: u64,
+        /// The proxy's error.
+        problem: String,
+    },
     /// Writing to the storage failed. Run the recovery again.
     #[error("writing failed ({0}); run the recovery again")]
     Write(holm_wal::Error),
@@ -181,7 +193,7 @@ pub enum RecoverError {
 
 holm_state::debug_with_message!(
     RecoverError: Empty, Witness, NoSuchMember, WithoutItself, Quorum, OtherCluster, NewerLog,
-    NoResponse, Write, IndexesExhausted;
+    NoResponse, Proxy, Write, IndexesExhausted;
     wrappers: Open
 );
 

@@ -13,7 +13,7 @@ use crate::storage::open::OpenError;
 use bytes::Bytes;
 use holm_raft_core::quorum::{Tally, tally};
 use holm_raft_core::{Configuration, EntryId, MemberId};
-use holm_transport::{EpochMismatch, Inbound, Transport};
+use holm_transport::{Dial, EpochMismatch, Inbound, Peer, Proxy, Transport};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use tokio::time::sleep_until;
@@ -30,7 +30,7 @@ pub(super) fn is_quorum(configuration: &Configuration, available: &BTreeSet<Memb
 /// Connects to the other members without sending Raft messages, and returns those that it has
 /// reached, even briefly. `own_last` is the last entry of this member, or `None` if this member
 /// can't help to elect a leader. Returns as soon as the members form a quorum, or after `timeout`.
-/// Fails if a member of another cluster of this name has connected.
+/// Fails if a member of another cluster of this name has connected, or if the proxy has failed.
 pub(super) async fn reach_members(
     config: &mut Config,
     env: &Environment,
@@ -54,7 +54,7 @@ pub(super) async fn reach_members(
     let mut responders = other_clusters::search(config, env, me, epoch_of(configuration), &peers);
     publish_island_addresses(config, env, [configuration]);
     let transport_settings =
-        transport_config(config, env, me, epoch_of(configuration), peers).await?;
+        transport_config(config, env, me, epoch_of(configuration), peers.clone()).await?;
     let (transport, mut inbound) = Transport::start(transport_settings).map_err(OpenError::from)?;
     transport.set_fallback_addresses(addresses_from_file(config));
 
@@ -96,7 +96,31 @@ pub(super) async fn reach_members(
     if let Some(node) = other.filter(|_| !has_quorum(&reached)) {
         return Err(RecoverError::OtherCluster { node: node.0 });
     }
+
+    if !has_quorum(&reached) {
+        let missing = configuration.voters().filter(|voter| !reached.contains_key(&voter.id));
+        let missing: Vec<_> = missing.map(|voter| voter.id.node).collect();
+        let peers = peers.iter().filter(|peer| missing.contains(&peer.node));
+
+        // A working proxy may take long to give up on a lost member.
+        tokio::time::timeout(timeout, check_proxy(env, peers.collect())).await.unwrap_or(Ok(()))?;
+    }
     Ok(reached)
+}
+
+/// Fails if the proxy keeps this member from dialing one of `peers`, which would then seem lost.
+async fn check_proxy(env: &Environment, peers: Vec<&Peer>) -> Result<(), RecoverError> {
+    for peer in peers {
+        if let Some(address) = &peer.address
+            && peer.dial == Dial::Dial
+            && env.network.proxy_for(address).is_some()
+            && let Err(error) = env.network.dial(address).await
+            && Proxy::has_blocked(&error)
+        {
+            return Err(RecoverError::Proxy { node: peer.node.0, problem: error.to_string() });
+        }
+    }
+    Ok(())
 }
 
 /// Returns the `reached` members, with the witness only if a data voter's log is at least as

@@ -2,9 +2,10 @@
 
 use crate::handle::fetch_access_rules;
 use crate::join::join;
-use crate::storage::recover::Recovery;
+use crate::storage::recover::{RecoverError, Recovery};
 use crate::testing::{Cluster, Counter, Medium, TIMEOUT};
 use holm_transport::Proxy;
+use tokio::io::AsyncWriteExt;
 
 const PROXY: &str = "proxy.test:3128";
 /// The proxy's host in the test network.
@@ -45,6 +46,39 @@ async fn recovery_looks_for_quorum_through_proxy() {
 
     let plan = Recovery::plan(cluster.config(1), cluster.env(1), &[1], TIMEOUT);
     assert_dials_proxy(&cluster, plan).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn recovery_is_refused_unless_proxy_has_tried_the_voter() {
+    let cluster = start().await;
+    cluster.stop([1, 2]).await;
+    let plan = || Recovery::plan(cluster.config(1), cluster.env(1), &[1], TIMEOUT);
+
+    let without_proxy = plan().await.map(drop);
+    assert!(matches!(without_proxy, Err(RecoverError::Proxy { node: 2, .. })), "{without_proxy:?}");
+
+    let mut proxy = cluster.network.attach(PROXY_HOST).listen(PROXY).await.unwrap();
+    for (status, is_refused) in [(407, true), (403, true), (503, false)] {
+        let respond = async {
+            let mut streams = Vec::new();
+            while let Ok(mut stream) = proxy.accept().await {
+                let response = format!("HTTP/1.1 {status} No\r\n\r\n");
+                _ = stream.writer.write_all(response.as_bytes()).await;
+                streams.push(stream);
+            }
+        };
+
+        let result = tokio::select! {
+            biased;
+            result = plan() => result.map(drop),
+            () = respond => panic!("the proxy has stopped"),
+        };
+        match result {
+            Err(RecoverError::Proxy { .. }) if is_refused => {}
+            Ok(()) if !is_refused => {}
+            other => panic!("status {status} gives {other:?}"),
+        }
+    }
 }
 
 #[tokio::test(start_paused = true)]
