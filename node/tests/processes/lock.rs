@@ -46,6 +46,7 @@ fn holder_of_lost_lock_writes_nothing() {
     let script = r#"
         "$0" kv put k first --idempotency-key once
         cat
+        export HOLM_ENDPOINT=$(echo "$HOLM_ENDPOINT" | sed s/127.0.0.1/localhost/)
         for write in 'put k late' 'renew k --ttl 1s' 'delete k' 'delete --all'; do
             "$0" kv $write 2>&1
         done

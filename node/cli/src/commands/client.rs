@@ -48,7 +48,7 @@ pub(super) async fn counter(
     client_args: &ClientArgs,
     action: &CounterAction,
 ) -> Result<(), Failure> {
-    let fence = Fence::from_env(client_args.endpoints());
+    let fence = Fence::from_env();
     let response = match action {
         CounterAction::Add { name, by, key } => {
             let key = key.as_deref().map(parse_idempotency_key).transpose();

@@ -3,27 +3,18 @@
 
 use super::client::check_outcome;
 use super::kv::with_param;
-use super::{ClientArgs, Endpoint, Failure};
+use super::{ClientArgs, Failure};
 use crate::client::{ClientRequest, ClientResponse};
 use axum::http::StatusCode;
 
 const NAME_VARIABLE: &str = "HOLM_LOCK_NAME";
 const TOKEN_VARIABLE: &str = "HOLM_LOCK_TOKEN";
-const ENDPOINT_VARIABLE: &str = "HOLM_LOCK_ENDPOINT";
+const OPT_OUT: &str = "put `env -u HOLM_LOCK_NAME` before the command, which then ignores the lock";
 
 /// Returns the variables for the command that runs under the lock `name`.
 #[cfg(any(unix, test))]
-pub(super) fn variables(
-    name: &str,
-    token: u64,
-    endpoints: &[Endpoint],
-) -> [(&'static str, String); 3] {
-    let endpoints: Vec<_> = endpoints.iter().map(Endpoint::to_string).collect();
-    [
-        (NAME_VARIABLE, name.to_owned()),
-        (TOKEN_VARIABLE, token.to_string()),
-        (ENDPOINT_VARIABLE, endpoints.join(",")),
-    ]
+pub(super) fn variables(name: &str, token: u64) -> [(&'static str, String); 2] {
+    [(NAME_VARIABLE, name.to_owned()), (TOKEN_VARIABLE, token.to_string())]
 }
 
 /// The lock, if any, without which a write must not take effect.
@@ -37,22 +28,16 @@ struct Lock {
 }
 
 impl Fence {
-    /// Returns the fence for writes to `endpoints`: the lock of the innermost `holm lock`, if that
-    /// uses one of them. Another cluster would not know the lock.
-    pub(super) fn from_env(endpoints: &[Endpoint]) -> Self {
-        Self::from_variables(endpoints, |name| std::env::var(name).unwrap_or_default())
+    /// Returns the lock of the innermost `holm lock`. It applies to every endpoint, because no
+    /// address shows to which cluster it leads.
+    pub(super) fn from_env() -> Self {
+        Self::from_variables(|name| std::env::var(name).unwrap_or_default())
     }
 
-    fn from_variables(endpoints: &[Endpoint], variable: impl Fn(&str) -> String) -> Self {
-        let lock_endpoints = variable(ENDPOINT_VARIABLE);
-        let is_used_by_lock = |endpoint: &Endpoint| {
-            let endpoint = endpoint.to_string();
-            lock_endpoints.split(',').any(|other| without_http(other) == without_http(&endpoint))
-        };
-
-        // If the name or the token is missing, the member refuses the write.
-        let lock = || Lock { name: variable(NAME_VARIABLE), token: variable(TOKEN_VARIABLE) };
-        Self { lock: endpoints.iter().any(is_used_by_lock).then(lock) }
+    fn from_variables(variable: impl Fn(&str) -> String) -> Self {
+        // If the token is missing, the member refuses the write.
+        let lock = Lock { name: variable(NAME_VARIABLE), token: variable(TOKEN_VARIABLE) };
+        Self { lock: (!lock.name.is_empty()).then_some(lock) }
     }
 
     /// Sends a write that depends on the lock. Converts an error status into a failure.
@@ -80,8 +65,17 @@ impl Fence {
         let Some(problem) = response.problem() else { return Ok(()) };
 
         if problem.error == "claim over" {
+            let problem = format!("the write was refused: the lock `{name}` is lost");
             let hint = "stop this work, because another holder may have taken over";
-            return Err(format!("the write was refused: the lock `{name}` is lost; {hint}").into());
+            let other = "If the write is for another cluster than the lock's";
+            return Err(format!("{problem}; {hint}. {other}, {OPT_OUT}").into());
+        }
+
+        // A member of 0.1.6 says only in its text that it can't fence a counter or a courier.
+        let refusals = ["unknown parameter `claim`", "can't use claim"];
+        if refusals.iter().any(|refusal| problem.detail.contains(refusal)) {
+            let problem = "the member's release can't make this write depend on a lock";
+            return Err(format!("{problem}; upgrade all members, or {OPT_OUT}").into());
         }
 
         let names_lock = problem.detail.ends_with(&format!("`{name}`"));
@@ -93,11 +87,6 @@ impl Fence {
     }
 }
 
-/// Removes the default scheme, which the user may or may not have written.
-fn without_http(endpoint: &str) -> &str {
-    endpoint.strip_prefix("http://").unwrap_or(endpoint)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -105,27 +94,15 @@ mod tests {
     use serde_json::json;
     use std::collections::BTreeMap;
 
-    /// Returns the fence for writes to `endpoints`, under a lock that uses two other spellings.
-    fn fence_for(endpoints: &str) -> Fence {
-        let parse = |list: &str| -> Vec<_> {
-            list.split(',').map(|text| Endpoint::parse(text).expect("valid")).collect()
-        };
-        let variables = BTreeMap::from(variables("a&b", 7, &parse("north,https://south/holm")));
-        Fence::from_variables(&parse(endpoints), |name| variables[name].clone())
+    fn fence_for(lock: &str) -> Fence {
+        let variables = BTreeMap::from(variables(lock, 7));
+        Fence::from_variables(|name| variables[name].clone())
     }
 
     #[test]
-    fn write_names_lock_only_at_its_endpoints() {
-        for (endpoints, is_fenced) in [
-            ("north:7680", true),
-            ("http://north", true),
-            ("west,https://south:443/holm/", true),
-            ("north:7681", false),
-            ("https://south/other", false),
-        ] {
-            let request = fence_for(endpoints).apply(ClientRequest::put("k", "", None));
-            let expected = if is_fenced { "/v1/kv/k?claim=a%26b&token=7" } else { "/v1/kv/k" };
-            assert_eq!(request.path, expected, "{endpoints}");
+    fn write_names_any_lock() {
+        for (lock, expected) in [("a&b", "/v1/kv/k?claim=a%26b&token=7"), ("", "/v1/kv/k")] {
+            assert_eq!(fence_for(lock).apply(ClientRequest::put("k", "", None)).path, expected);
         }
     }
 
@@ -135,10 +112,11 @@ mod tests {
             (StatusCode::PRECONDITION_FAILED, "claim over", "", Some("the lock `a&b` is lost")),
             (StatusCode::FORBIDDEN, "forbidden", "not `a&b`", Some("cover the lock's name")),
             (StatusCode::FORBIDDEN, "forbidden", "not `k`", None),
+            (StatusCode::BAD_REQUEST, "bad request", "unknown parameter `claim`", Some("upgrade")),
             (StatusCode::CONFLICT, "conflict", "", None),
         ] {
             let body = json!({ "error": error, "detail": detail, "hint": "" }).to_string().into();
-            let result = fence_for("north").check(&ClientResponse { status, revision: None, body });
+            let result = fence_for("a&b").check(&ClientResponse { status, revision: None, body });
             assert_eq!(result.is_err(), expected.is_some(), "{error}: {detail}");
 
             if let (Err(Failure { code, message }), Some(expected)) = (result, expected) {

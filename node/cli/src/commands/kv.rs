@@ -210,7 +210,7 @@ pub(super) async fn run(
     courier: Option<&str>,
     action: &KvAction,
 ) -> Result<(), Failure> {
-    let fence = Fence::from_env(client_args.endpoints());
+    let fence = Fence::from_env();
     let send = |request| fence.send(client_args, with_courier(courier, request));
 
     check_arguments(courier, action)?;

@@ -32,10 +32,9 @@ pub(super) const USAGE: &str = "\
 holm lock [OPTIONS] <NAME> -- <COMMAND>...
        holm lock [OPTIONS] <NAME> <COMMAND>...";
 pub(super) const EXAMPLES: &str = "\
-The command gets the lock's name in HOLM_LOCK_NAME, the fencing token in HOLM_LOCK_TOKEN, and the
-endpoints in HOLM_LOCK_ENDPOINT. A write of `holm kv` or `holm counter` to one of them fails once
-the lock is lost. If the lock can't be renewed, the command and its descendants are terminated
-before the lock expires.
+The command gets the lock's name in HOLM_LOCK_NAME, and the fencing token in HOLM_LOCK_TOKEN. A
+write of `holm kv` or `holm counter` fails once the lock is lost. If the lock can't be renewed, the
+command and its descendants are terminated before the lock expires.
 
 The lock is renewed after 25% of --ttl. Without a renewal, the processes get SIGTERM after 60%, and
 SIGKILL after 75%. They get SIGKILL at once if `holm lock` or its watchdog process is killed, or if

@@ -63,7 +63,7 @@ impl Job {
         let listener = Listener::bind()?;
 
         let mut watchdog = helper::command("supervise");
-        watchdog.envs(fence::variables(&args.name, token, args.client_args.endpoints()));
+        watchdog.envs(fence::variables(&args.name, token));
         Launch::append_to(watchdog.arg(&listener.name), start_by.as_millis(), &args.command);
         let mut watchdog = watchdog.spawn()?;
         tree.watchdog = Some(Pid::from_child(&watchdog));
