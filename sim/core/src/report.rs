@@ -422,7 +422,7 @@ const NODE_EVENTS: &[&str] = &[
     "members in memory that restarted",
     "members inspected",
     "members let in again",
-    "members that a failed sync stopped",
+    "disk calls with several faults",
     "members that joined by a ticket",
     "members that left",
     "outages while redundant",

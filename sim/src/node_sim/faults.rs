@@ -1,9 +1,10 @@
 //! The fault injector of the node simulator. The [`Nemesis`] executes each fault and operator
-//! action of a plan in its own task. At most one fault affects a member's process at a time, and at
-//! most one its disk; link and clock faults may overlap freely.
+//! action of a plan in its own task. At most one fault affects a member's process at a time. Those
+//! of links, disks and clocks may overlap freely.
 
 mod crash_points;
 mod data_loss;
+mod disks;
 mod exactness;
 mod failing_calls;
 mod joining;

@@ -199,6 +199,12 @@ impl SimDisk {
         self.device().failing_syncs = count;
     }
 
+    /// Makes the next creation or file sync fail if it needs space.
+    #[doc(hidden)]
+    pub fn lack_space_once(&self) {
+        self.device().lacks_space_once = true;
+    }
+
     /// Makes the next `count` reads fail.
     pub fn fail_reads(&self, count: u32) {
         self.device().failing_reads = count;
@@ -226,6 +232,12 @@ impl SimDisk {
     /// Limits the total size of all files, in bytes. Creating a file beyond the limit fails.
     pub fn set_capacity(&self, bytes: u64) {
         self.device().capacity = bytes;
+    }
+
+    /// Like [`set_capacity`](Self::set_capacity), but for the whole device, which is no fault.
+    #[doc(hidden)]
+    pub fn set_size(&self, bytes: u64) {
+        self.device().size = bytes;
     }
 
     /// Returns the number of syncs so far, and the bytes that have reached the device.
@@ -365,11 +377,12 @@ impl Disk for Handle {
     fn create(&self, name: &str, bytes: u64) -> io::Result<Arc<dyn File>> {
         probe::emit(|| Probe::DiskCall("create"));
         let mut device = self.call("create", name)?;
+        let lacks_space = std::mem::take(&mut device.lacks_space_once);
         if device.names.contains_key(name) {
             return Err(io::ErrorKind::AlreadyExists.into());
         }
 
-        if bytes > 0 && device.used_bytes().saturating_add(bytes) > device.capacity {
+        if bytes > 0 && (lacks_space || device.free_bytes().is_some_and(|free| bytes > free)) {
             return Err(io::ErrorKind::StorageFull.into());
         }
         let len = usize::try_from(bytes).map_err(|_| io::ErrorKind::StorageFull)?;
@@ -441,8 +454,7 @@ impl Disk for Handle {
     }
 
     fn free_bytes(&self) -> Option<u64> {
-        let device = self.call("free_bytes", "").ok()?;
-        (device.capacity < u64::MAX).then(|| device.capacity.saturating_sub(device.used_bytes()))
+        self.call("free_bytes", "").ok()?.free_bytes()
     }
 
     fn sync_directory(&self) -> io::Result<()> {

@@ -101,6 +101,16 @@ actions! {
     /// each. A kind is a method with a kind of file. The seed and the time choose the kinds, so
     /// write `try` unless the member restarts meanwhile.
     Disk "fail-calls" FailCalls { member, lasting } [Scripted, NeverPersists]
+    /// Lets each call of the disk fail, find no space or take `delay` longer, at these rates. Each
+    /// rate applies to a quarter of the kinds of calls, which the seed and the time choose.
+    Disk "flaky-disk" FlakyDisk {
+        member,
+        errors as "errors" in Millionths,
+        no_space as "no_space" in Millionths,
+        delays as "delays" in Millionths,
+        micros as "delay" in Micros,
+        lasting
+    } [Scripted, NeverPersists]
     /// Stalls all operations of the disk.
     Disk "stall" Stall { member, lasting }
     /// Makes each sync of the disk take this long.

@@ -13,6 +13,7 @@ use crate::node_sim::context::findings::{count_event, trace_note};
 use crate::node_sim::context::wait_until;
 use crate::node_sim::schedule::streams;
 use crate::node_sim::world::any_node::with_node;
+use crate::node_sim::world::disk_faults::{DiskFault, has_procedure};
 use crate::node_sim::world::host::ProcessFault;
 use crate::node_sim::world::member::Member;
 use crate::node_sim::world::network::ConnectionFailure;
@@ -108,13 +109,12 @@ impl Nemesis {
         let random =
             &mut Random::new(self.plan.settings.seed ^ planned.time, streams::CRASH_POINTS);
         let Some(member) = self.target(planned) else { return };
-        let is_idle = !member.disk_busy.get() && !member.host.is_reserved();
-        if !member.is_up() || !is_idle || member.is_in_memory() {
+        if !member.is_up() || !member.is_free() || member.is_in_memory() {
             return;
         }
 
         member.host.try_reserve();
-        member.disk_busy.set(true);
+        let procedure = DiskFault::Procedure.begin(member.node);
         planned.record_begin();
 
         let pattern = self.approach_crash_point(member, random).await;
@@ -138,7 +138,7 @@ impl Nemesis {
         }
 
         member.end_disk_errors();
-        member.disk_busy.set(false);
+        procedure.end();
         member.host.release();
         planned.record_end();
     }
@@ -150,12 +150,12 @@ impl Nemesis {
             return;
         };
         let duration = Duration::from_micros(planned.step.action.duration().unwrap_or(0));
-        if !wait_until(duration, POLL_INTERVAL, || !member.disk_busy.get()).await {
+        if !wait_until(duration, POLL_INTERVAL, || !has_procedure(member.node)).await {
             return;
         }
 
         planned.record_begin();
-        member.disk_busy.set(true);
+        let procedure = DiskFault::Procedure.begin(member.node);
         member.expect_disk_errors();
         member.crash_after(Some(operations));
 
@@ -169,7 +169,7 @@ impl Nemesis {
 
         member.crash_after(None);
         member.end_disk_errors();
-        member.disk_busy.set(false);
+        procedure.end();
         planned.record_end();
     }
 
@@ -186,7 +186,7 @@ impl Nemesis {
             return;
         };
 
-        member.disk_busy.set(true);
+        let procedure = DiskFault::Procedure.begin(member.node);
         member.expect_disk_errors();
         member.disk().stop_after_changes_of(
             pattern,
@@ -201,7 +201,7 @@ impl Nemesis {
         let stop = self.random.borrow_mut().pick(&[Member::kill, Member::power_cut]);
         stop(member);
         member.end_disk_errors();
-        member.disk_busy.set(false);
+        procedure.end();
     }
 
     /// Makes a member's disk stop at a random point within an operation on its files, and causes
@@ -228,7 +228,8 @@ impl Nemesis {
 
         match (trigger, member.running()) {
             (Trigger::Stall, _) => {
-                member.disk().stall();
+                // The crash ends the stall.
+                drop(DiskFault::Stall.begin(member.node));
                 member.disk().tear_in_order();
             }
             (Trigger::Transaction, _) => member.database().fail_after(Some(operations)),

@@ -14,6 +14,7 @@ use crate::node_sim::context::findings::{count_event, now, report};
 use crate::node_sim::context::{configurations, wait_until};
 use crate::node_sim::schedule::Action;
 use crate::node_sim::world::calls;
+use crate::node_sim::world::disk_faults::DiskFault;
 use crate::node_sim::world::member::Member;
 use holm_runtime::Role;
 use holm_wal::Lie;
@@ -41,7 +42,6 @@ impl Nemesis {
     /// exceed the fault model ignore the quorum condition.
     pub(super) async fn inject_data_loss(&self, planned: &Planned) {
         let Some(member) = self.target(planned) else { return };
-        let is_idle = !member.host.is_reserved() && !member.disk_busy.get();
         let is_exact = self.plan.settings.exact;
         let is_beyond_disks = is_exact || self.plan.settings.mode == Mode::BeyondDisks;
         // Beside an active witness, the disk may hold the only copy of committed commands.
@@ -53,7 +53,7 @@ impl Nemesis {
                 | Action::MisdirectWrite { .. }
         );
         if !member.is_formed()
-            || !is_idle
+            || !member.is_free()
             || member.is_in_memory()
             || Excuse::SingleCopy.applies_if(may_lose_disk && !is_exact && !self.is_redundant())
             || !(is_beyond_disks || self.has_quorum_without(member))
@@ -62,7 +62,7 @@ impl Nemesis {
         }
 
         member.host.try_reserve();
-        member.disk_busy.set(true);
+        let procedure = DiskFault::Procedure.begin(member.node);
         member.mark_suspect();
 
         match planned.step.action {
@@ -97,7 +97,7 @@ impl Nemesis {
         planned.record_end();
         member.clear_suspect();
         member.host.release();
-        member.disk_busy.set(false);
+        procedure.end();
     }
 
     /// Returns whether the cluster has no witness, or its leader reports that any majority has an
@@ -113,6 +113,7 @@ impl Nemesis {
     async fn corrupt_and_restart(&self, planned: &Planned, member: &Member) {
         let initial_syncs = sync_count(member.node);
         planned.record_begin();
+        let hidden_loss = DiskFault::HiddenLoss.begin(member.node);
         if matches!(planned.step.action, Action::FlipBit { .. }) {
             self.flip_random_bit(planned, member, "");
         } else {
@@ -125,9 +126,13 @@ impl Nemesis {
         let is_detectable =
             || is_exact || sync_count(member.node) >= initial_syncs + SYNCS_UNTIL_PROVEN;
         wait_until(DISK_TIMEOUT, POLL_INTERVAL, || is_detectable() || !member.is_up()).await;
+        hidden_loss.end();
 
         // Cancel a misdirected write that has not happened yet.
-        planned.require_triggered(member);
+        let [.., misdirected_writes] = member.disk().pending_faults();
+        if misdirected_writes > 0 {
+            planned.deviate(deviation::NOT_TRIGGERED);
+        }
         member.disk().misdirect(0);
 
         // The data is lost only at the restart, and the witness may have become active meanwhile.

@@ -6,7 +6,7 @@ use crate::common::schedule::deviation;
 use crate::node_sim::context::conditions::{uses_databases, uses_store};
 use crate::node_sim::context::wait_until;
 use crate::node_sim::schedule::{Action, Class};
-use crate::node_sim::world::member::Member;
+use crate::node_sim::world::disk_faults::has_procedure;
 use std::time::Duration;
 
 const OTHER_FAULT: &str = "another fault affects the member";
@@ -44,7 +44,7 @@ impl Nemesis {
             // An inexact plan lets these wait for the member.
             Action::CrashAfter { .. } | Action::Split { .. } | Action::LoseDatabase { .. }
                 if self.plan.settings.exact
-                    && self.target(planned).is_some_and(|member| member.disk_busy.get()) =>
+                    && self.target(planned).is_some_and(|member| has_procedure(member.node)) =>
             {
                 OTHER_FAULT
             }
@@ -78,7 +78,7 @@ impl Nemesis {
                 "the machine is a member or has a fault, or the cluster is unavailable"
             }
             (_, Some(member)) if !member.is_up() => deviation::NOT_RUNNING,
-            (_, Some(member)) if member.host.is_reserved() || member.disk_busy.get() => OTHER_FAULT,
+            (_, Some(member)) if !member.is_free() => OTHER_FAULT,
             (_, Some(member)) if member.is_in_memory() => "the member has no disk",
             (Action::PowerCutAtTerm { .. }, _) => "no new term began",
             _ => deviation::NOT_TOLERATED,
@@ -101,15 +101,6 @@ impl Nemesis {
             if matches!(planned.step.action, Action::Stall { member, .. } if member == node) {
                 planned.deviate(deviation::ENDED_BY_CRASH);
             }
-        }
-    }
-}
-
-impl Planned {
-    /// Reports the fault if the member's disk has not performed the operation that it affects.
-    pub(super) fn require_triggered(&self, member: &Member) {
-        if member.disk().pending_faults().iter().any(|count| *count > 0) {
-            self.deviate(deviation::NOT_TRIGGERED);
         }
     }
 }

@@ -1,7 +1,7 @@
-//! The faults at single calls of a disk or a network: the action `fail-calls`, and the crashes of
-//! the setting `call_fault`.
+//! The crashes at a single call of a disk, with the setting `call_fault`.
 
-use super::{Nemesis, Planned};
+use super::Nemesis;
+use super::disks::DETECTION_TIME;
 use crate::node_sim::schedule::CallFault;
 use crate::node_sim::world::calls;
 use crate::node_sim::world::host::ProcessFault;
@@ -11,8 +11,6 @@ use std::ops::RangeInclusive;
 use std::time::Duration;
 use tokio::time::sleep;
 
-/// The time within which a member reacts to a failed call.
-const DETECTION_TIME: Duration = Duration::from_millis(300);
 /// The times between a kill and the power cut that follows it.
 const POWER_CUT_DELAYS_MICROS: RangeInclusive<u64> = 1_000..=300_000;
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
@@ -71,14 +69,5 @@ impl Nemesis {
             member.inject(fault);
             member.host.restart();
         }
-    }
-
-    /// Executes `fail-calls`. The failing kinds derive from its time, so they survive shrinking.
-    pub(super) async fn fail_calls(&self, planned: &Planned, member: &Member) {
-        let seed = self.plan.settings.seed ^ planned.time;
-        if !calls::fail_during(member.node, seed, planned.sleep_for_duration()).await {
-            planned.deviate("the member made none of the kinds of calls that fail at this time");
-        }
-        sleep(DETECTION_TIME).await;
     }
 }

@@ -1,27 +1,20 @@
-//! Injects process, disk and clock faults.
+//! Injects the faults of processes and clocks.
 
 use super::{Nemesis, Planned};
 use crate::common::schedule::deviation::{self, RESTARTS_MAX};
 use crate::node_sim::context::cluster::wait_for_next_term;
-use crate::node_sim::context::findings::{count_action, count_event};
+use crate::node_sim::context::findings::count_event;
 use crate::node_sim::schedule::Action;
+use crate::node_sim::world::disk_faults::DiskFault;
 use crate::node_sim::world::host::ProcessFault;
 use crate::node_sim::world::member::Member;
-use crate::node_sim::world::slow_disk::set_sync_time;
 use holm_runtime::Role;
 use holm_runtime::health::route::Route;
-use holm_wal::{Faults, SimDisk};
-use std::ops::RangeInclusive;
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
 /// The timeout for a leadership transfer to start a new term.
 const NEW_TERM_TIMEOUT: Duration = Duration::from_secs(1);
-/// The time within which a member reacts to a disk error.
-const DETECTION_TIME: Duration = Duration::from_secs(1);
-
-/// The probability of a fault that affects every operation.
-const ALWAYS_MILLIONTHS: u32 = 1_000_000;
 const NORMAL_RATE_PERMILLE: u64 = 1_000;
 
 impl Nemesis {
@@ -46,13 +39,11 @@ impl Nemesis {
         match planned.step.action {
             Action::Kill { .. } => self.disrupt(planned, member, ProcessFault::Kill).await,
             Action::PowerCut { .. } => self.disrupt(planned, member, ProcessFault::PowerCut).await,
-            // `replace(true)` reserves the disk. Skip the fault if the disk was already reserved.
-            Action::PowerCutInStall { .. } if member.disk_busy.replace(true) => {}
             Action::PowerCutInStall { .. } => {
-                member.disk().stall();
+                let stall = DiskFault::Stall.begin(member.node);
                 planned.sleep_for_duration().await;
                 self.disrupt(planned, member, ProcessFault::PowerCut).await;
-                member.disk_busy.set(false);
+                stall.end();
             }
             Action::PowerCutAtTerm { .. } => {
                 // Provoke a new term, and cut the power while the member is persisting that term.
@@ -69,17 +60,15 @@ impl Nemesis {
                 self.restart_repeatedly(planned, member, times, period).await;
                 planned.record_end();
             }
-            Action::SlowStart { .. } if member.disk_busy.replace(true) => {}
             Action::SlowStart { .. } => {
                 planned.record_begin();
                 self.record_before_stop(member);
                 member.kill();
-                member.disk().stall();
+                let stall = DiskFault::Stall.begin(member.node);
                 member.host.restart();
 
                 planned.sleep_for_duration().await;
-                member.disk().resume();
-                member.disk_busy.set(false);
+                stall.end();
                 planned.record_end();
             }
             _ => {}
@@ -119,78 +108,6 @@ impl Nemesis {
         }
     }
 
-    /// Executes a disk fault that loses no acknowledged writes. Skips the fault if the member is
-    /// down, has no disk, or already has a disk fault.
-    pub(super) async fn inject_disk_fault(&self, planned: &Planned) {
-        const SLOW_DISK_STALL_MS: RangeInclusive<u64> = 20..=300;
-
-        let Some(member) = self.target(planned) else { return };
-        if !member.is_up() || member.is_in_memory() || member.disk_busy.replace(true) {
-            return;
-        }
-
-        planned.record_begin();
-        match planned.step.action {
-            // A third of the disks that stall in an outage are only slow.
-            Action::Stall { .. }
-                if planned.is_persisting.get()
-                    && !self.plan.settings.exact
-                    && planned.time.is_multiple_of(3) =>
-            {
-                while planned.is_persisting.get() {
-                    member.disk().stall();
-                    sleep(Duration::from_millis(self.in_range(SLOW_DISK_STALL_MS))).await;
-                    member.disk().resume();
-                }
-            }
-            Action::Stall { .. } => {
-                member.disk().stall();
-                planned.sleep_for_duration().await;
-                member.disk().resume();
-            }
-            Action::SlowDisk { micros, .. } => {
-                set_sync_time(member.node, Duration::from_micros(micros));
-                planned.sleep_for_duration().await;
-                set_sync_time(member.node, Duration::ZERO);
-            }
-            Action::FillDisk { .. } => {
-                member.fill_disk();
-                // On a copy-on-write file system, a sync needs space too.
-                let full_syncs = if planned.time.is_multiple_of(2) { ALWAYS_MILLIONTHS } else { 0 };
-                member.disk().set_faults(Faults { full_syncs, ..Faults::default() });
-
-                planned.sleep_for_duration().await;
-                member.disk().set_capacity(u64::MAX);
-                member.disk().set_faults(Faults::default());
-            }
-            Action::LimitDisk { bytes, .. } => {
-                // The checkers allow for the same effects as those of a full disk.
-                count_action("fill-disk");
-                member.limit_disk(member.used_bytes().saturating_add(bytes).min(u64::MAX - 1));
-                planned.sleep_for_duration().await;
-                member.disk().set_capacity(u64::MAX);
-            }
-            Action::FailCalls { .. } => self.fail_calls(planned, member).await,
-            Action::FailRead { .. } => fail_once(planned, member, SimDisk::fail_reads).await,
-            Action::FailSync { .. } | Action::PowerCutAfterFailedSync { .. } => {
-                fail_once(planned, member, SimDisk::fail_syncs).await;
-                let cuts_power =
-                    matches!(planned.step.action, Action::PowerCutAfterFailedSync { .. });
-                if cuts_power && member.host.try_reserve() {
-                    count_event("power cuts after a failed sync");
-                    self.stop_for(planned, member, ProcessFault::PowerCut).await;
-                    member.host.release();
-                } else if cuts_power {
-                    planned.deviate(deviation::NOT_RUNNING);
-                }
-            }
-            _ => {}
-        }
-
-        planned.record_end();
-        member.disk_busy.set(false);
-    }
-
     /// Makes a member's clock jump, or changes its rate for the duration of the action.
     pub(super) async fn inject_clock_fault(&self, planned: &Planned) {
         let Some(member) = self.target(planned) else { return };
@@ -215,7 +132,7 @@ impl Nemesis {
     }
 
     /// Stops a member's process for the action's duration.
-    async fn stop_for(&self, planned: &Planned, member: &Member, fault: ProcessFault) {
+    pub(super) async fn stop_for(&self, planned: &Planned, member: &Member, fault: ProcessFault) {
         if fault != ProcessFault::Pause {
             self.record_before_stop(member);
         }
@@ -248,16 +165,4 @@ impl Nemesis {
             member.record_durable(&leader);
         }
     }
-}
-
-/// Makes one disk operation fail within the action's duration. `fail` sets the number of failures.
-async fn fail_once(planned: &Planned, member: &Member, fail: fn(&SimDisk, u32)) {
-    member.expect_disk_errors();
-    fail(&member.disk(), 1);
-    planned.sleep_for_duration().await;
-
-    planned.require_triggered(member);
-    fail(&member.disk(), 0);
-    sleep(DETECTION_TIME).await;
-    member.end_disk_errors();
 }

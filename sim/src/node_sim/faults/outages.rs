@@ -16,6 +16,7 @@ use crate::node_sim::context::findings::{action_count, count_event, has_violatio
 use crate::node_sim::context::{cluster, configurations, wait_until};
 use crate::node_sim::schedule::Class;
 use crate::node_sim::world::any_node::with_node;
+use crate::node_sim::world::disk_faults::has_fault;
 use crate::node_sim::world::member::{Member, configured};
 use holm_runtime::Role;
 use holm_runtime::handle::NodeInternals;
@@ -212,7 +213,7 @@ impl Nemesis {
     ) -> NoProgress {
         // A leader needs disk space to save its database for a follower.
         let is_leader_full = action_count("fill-disk") > 0
-            && self.leader().is_some_and(|leader| leader.disk_busy.get());
+            && self.leader().is_some_and(|leader| has_fault(leader.node));
         if uses_databases()
             && is_leader_full
             && !self.has_healthy_successor()
@@ -286,8 +287,7 @@ impl Nemesis {
         let survivor = |member: &Member| {
             let node = member.node;
             let status = statuses.get(&member.node)?;
-            let is_healthy =
-                status.formed && status.role() != Role::Diverged && !member.disk_busy.get();
+            let is_healthy = status.formed && status.role() != Role::Diverged && !has_fault(node);
             let last = cluster::last_entry(node).filter(|_| is_healthy)?;
             let lost = protocol::last_lost(node);
             let is_voter = configurations::is_voter_in_force(node);

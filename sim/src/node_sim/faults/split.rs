@@ -13,6 +13,7 @@ use crate::node_sim::context::{configurations, wait_until};
 use crate::node_sim::schedule::SplitCause;
 use crate::node_sim::workloads::clients::tolerate;
 use crate::node_sim::world::any_node::{AnyNode, with_node};
+use crate::node_sim::world::disk_faults::{DiskFault, has_procedure};
 use crate::node_sim::world::member::{Member, configured};
 use crate::node_sim::world::separate;
 use holm_runtime::handle::NodeInternals;
@@ -32,10 +33,7 @@ impl Nemesis {
     pub(super) async fn split(&self, planned: &Planned, cause: SplitCause) {
         let has_data = |member: &&Member| !member.is_in_memory() && !is_witness(member.node);
         let Some(member) = self.target(planned).filter(has_data) else { return };
-        wait_until(IDLE_TIMEOUT, self.plan.sample_interval(), || {
-            !member.disk_busy.get() && !member.host.is_reserved()
-        })
-        .await;
+        wait_until(IDLE_TIMEOUT, self.plan.sample_interval(), || member.is_free()).await;
 
         let backup = if cause == SplitCause::Restore { self.back_up().await } else { None };
         if cause == SplitCause::Restore && backup.is_none() || !self.reserve_for_split(member) {
@@ -43,7 +41,7 @@ impl Nemesis {
         }
 
         planned.record_begin();
-        member.disk_busy.set(true);
+        let procedure = DiskFault::Procedure.begin(member.node);
         member.kill();
         member.wipe();
         count_event("disks that were lost");
@@ -68,7 +66,7 @@ impl Nemesis {
 
         member.host.restart();
         member.host.release();
-        member.disk_busy.set(false);
+        procedure.end();
         planned.record_end();
     }
 
@@ -90,7 +88,7 @@ impl Nemesis {
             !Excuse::SingleCopy.applies_if(!self.is_redundant()) && self.has_quorum_without(member)
         };
 
-        !member.disk_busy.get()
+        !has_procedure(member.node)
             && (self.reserve_non_member(member.node).is_some()
                 || is_dispensable() && member.host.try_reserve())
     }

@@ -129,8 +129,7 @@ impl Nemesis {
         let incarnation = member.incarnation();
         sleep(REVERTED_TIME).await;
 
-        let is_idle =
-            || member.has_state() && !member.disk_busy.get() && !member.host.is_reserved();
+        let is_idle = || member.has_state() && member.is_free();
         if member.is_in_memory()
             || !wait_until(IDLE_TIMEOUT, POLL_INTERVAL, is_idle).await
             || member.incarnation() != incarnation

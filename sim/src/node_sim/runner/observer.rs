@@ -11,7 +11,7 @@ use crate::node_sim::context::findings::count_event;
 use crate::node_sim::context::running::current_member;
 use crate::node_sim::context::{cluster, configurations};
 use crate::node_sim::workloads::{rewinds, store};
-use crate::node_sim::world::{separate, slow_disk};
+use crate::node_sim::world::separate;
 use holm_raft_core::probe::{Periodic, Probe};
 use holm_raft_core::{Body, Configuration, Entry, Index, Input};
 
@@ -65,10 +65,7 @@ pub(super) fn observe(probe: Probe<'_>) {
         }
         Probe::EpochStarted { floor, .. } => store::record_epoch(floor.0),
         Probe::DriverPolled { is_running } => blocking::record_poll(is_running),
-        Probe::DiskCall(call) => {
-            blocking::check_disk_call(current_member(), call);
-            slow_disk::record_call(call);
-        }
+        Probe::DiskCall(call) => blocking::check_disk_call(current_member(), call),
         Probe::WriteDeferred => count_event("writes that waited for a file"),
         Probe::SnapshotTaken => count_event("snapshots taken"),
         Probe::SnapshotInstalled => rewinds::record_install(current_member()),

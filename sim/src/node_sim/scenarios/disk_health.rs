@@ -12,13 +12,13 @@ mod reports;
 use crate::node_sim::context::findings::{
     count_action, count_event, has_violation, report, trace_note,
 };
-use crate::node_sim::context::{configurations, wait_until};
+use crate::node_sim::context::{RunState, configurations, wait_until};
 use crate::node_sim::faults::Nemesis;
 use crate::node_sim::world::any_node::with_node;
+use crate::node_sim::world::disk_faults::{Begun, DiskFault};
 use crate::node_sim::world::member::{Member, configured};
 use holm_runtime::DiskState;
 use holm_runtime::handle::NodeInternals;
-use holm_wal::Faults;
 use madsim::task::spawn_local;
 use reports::Disks;
 use std::time::Duration;
@@ -30,8 +30,19 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const WRITE_PAUSE: Duration = Duration::from_millis(100);
 /// The time within which all reports must be correct. Relays may lose an announcement repeatedly.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(60);
-/// The probability of a fault that affects every operation.
-const ALWAYS_MILLIONTHS: u32 = 1_000_000;
+
+/// The faults that the scenario has begun.
+#[derive(Default)]
+struct Faults(Vec<Begun>);
+
+impl RunState for Faults {}
+
+impl Faults {
+    fn begin(fault: DiskFault, member: u64) {
+        let begun = fault.begin(member);
+        Self::with(|Self(faults)| faults.push(begun));
+    }
+}
 
 impl Nemesis {
     /// Runs the scenario, and restores the cluster.
@@ -85,7 +96,7 @@ impl Nemesis {
             });
             let Some(member) = self.pick(candidates) else { break };
 
-            disks.failed.insert(member.node, self.fail_disk(member));
+            disks.failed.insert(member.node, self.fail_disk(member.node));
             self.wait_for_reports(&disks).await;
             if !disks.has_majority_without(&[]) {
                 count_event("stalled commits reported");
@@ -101,29 +112,24 @@ impl Nemesis {
     }
 
     /// Stalls or fills a member's disk, and returns its new state.
-    fn fail_disk(&self, member: &Member) -> DiskState {
-        let disk = member.disk();
+    fn fail_disk(&self, member: u64) -> DiskState {
         if self.one_in(2) {
-            trace_note(|| format!("the disk of member {} stalls", member.node));
+            trace_note(|| format!("the disk of member {member} stalls"));
             count_action("stall");
-            disk.stall();
+            Faults::begin(DiskFault::Stall, member);
             return DiskState::Stalled;
         }
 
-        // Even the next write into an existing file fails, as on a copy-on-write file system.
-        trace_note(|| format!("the disk of member {} is full", member.node));
-        count_action("fill-disk");
-        member.fill_disk();
-        disk.set_faults(Faults { full_syncs: ALWAYS_MILLIONTHS, ..Faults::default() });
+        trace_note(|| format!("the disk of member {member} is full"));
+        Faults::begin(DiskFault::Capacity(0), member);
+        Faults::begin(DiskFault::FULL_SYNCS, member);
         DiskState::Full
     }
 
     fn repair_disks(&self) {
         trace_note(|| "all disks work again".to_owned());
-        for disk in self.members.iter().map(Member::disk) {
-            disk.set_capacity(u64::MAX);
-            disk.set_faults(Faults::default());
-            disk.resume();
+        for fault in Faults::take().0 {
+            fault.end();
         }
     }
 

@@ -11,8 +11,8 @@ use crate::node_sim::context::findings::{count_event, report_violation, trace_no
 use crate::node_sim::context::{cluster, wait_until};
 use crate::node_sim::faults::Nemesis;
 use crate::node_sim::workloads::load::{Load, Request};
+use crate::node_sim::world::disk_faults::{set_sync_time, sync_time};
 use crate::node_sim::world::member::{Member, configured};
-use crate::node_sim::world::slow_disk::{set_sync_time, sync_time};
 use std::time::Duration;
 use tokio::time::sleep;
 

@@ -4,6 +4,7 @@
 mod calls;
 mod faults;
 pub(super) mod features;
+mod flaky_disks;
 mod overlaps;
 mod requests;
 mod retries;
@@ -138,6 +139,7 @@ impl Plan {
         if random.one_in(5) {
             self.add_failures_and_retries(random);
         }
+        self.add_flaky_disks();
         self.steps.sort();
         self
     }

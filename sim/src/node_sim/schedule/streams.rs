@@ -29,6 +29,7 @@ pub(crate) const RETRIES_AND_SCARCITY: u64 = 90;
 pub(crate) const ENUMERATION: u64 = 91;
 pub(crate) const BATCHERS: u64 = 95;
 pub(crate) const LOST_FILES: u64 = 96;
+pub(crate) const FLAKY_DISKS: u64 = 98;
 pub(crate) const COURIER_PLAN: u64 = 201;
 
 /// The streams that are used only while a plan runs.
@@ -75,6 +76,8 @@ mod during_run {
     pub(crate) const DISK: u64 = 1;
     pub(crate) const DISK_JOBS: u64 = 2;
     pub(crate) const ENTROPY: u64 = 3;
+    pub(crate) const DISK_SIZE: u64 = 4;
+    pub(crate) const DISK_FATES: u64 = 5;
 
     // These streams have a seed other than the run's.
     pub(crate) const CLAIM_HOLDER: u64 = 1;

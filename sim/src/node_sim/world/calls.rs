@@ -1,9 +1,10 @@
 //! Fails the calls that members and operators make of their disks and their network, or crashes the
 //! caller there. This module has no list of methods, so it treats a new one like all others.
 //!
-//! The setting `call_fault` hits the call with a given number. The action `fail-calls` fails some
-//! kinds of calls once each.
+//! The setting `call_fault` hits the call with a given number. Otherwise, the member's
+//! [`disk_faults`] decide.
 
+use super::disk_faults::{self, Fate, SYNCS};
 use crate::common::random::Random;
 use crate::common::schedule::deviation;
 use crate::node_sim::context::RunState;
@@ -15,7 +16,7 @@ use crate::node_sim::context::findings::{
 use crate::node_sim::schedule::enumeration::{HIT_NOTE, NumberedCall};
 use crate::node_sim::schedule::{CallFault, streams};
 use holm_wal::{Disk, SimDisk};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::io;
 use std::rc::Rc;
 use std::sync::{Arc, Mutex};
@@ -25,17 +26,12 @@ use tokio::sync::Notify;
 const FAILED_CALL: &str = "fail-calls";
 /// The coverage event of the plan's `call_fault`.
 const HITS: &str = "faults at a numbered call";
-/// `fail-calls` chooses one in this many kinds of calls. With more, a frequent kind would always
-/// stop the member before it reaches a rare one.
-const FAILING_KINDS_ONE_IN: u64 = 8;
 
 #[derive(Default)]
 struct Calls {
     /// Whether the members' calls get numbers at this stage of the run.
     is_numbering: bool,
     last_number: u64,
-    /// The active `fail-calls` of each member.
-    failures: BTreeMap<u64, Failures>,
     /// The members whose current process has had a call fail, or is about to.
     failed: BTreeSet<u64>,
     /// The member that has reached the call at which it crashes.
@@ -44,11 +40,6 @@ struct Calls {
 }
 
 impl RunState for Calls {}
-
-struct Failures {
-    seed: u64,
-    failed_kinds: BTreeSet<String>,
-}
 
 /// Returns whether the plan has a `call_fault`, which takes the place of random interruptions.
 pub(crate) fn are_numbered() -> bool {
@@ -60,17 +51,6 @@ pub(crate) async fn number_during(work: impl Future<Output = ()>) {
     Calls::with(|calls| calls.is_numbering = are_numbered());
     work.await;
     Calls::with(|calls| calls.is_numbering = false);
-}
-
-/// Fails some kinds of a member's calls during `work`, which `seed` chooses. Returns whether any
-/// call has failed.
-pub(crate) async fn fail_during(member: u64, seed: u64, work: impl Future<Output = ()>) -> bool {
-    let failures = Failures { seed, failed_kinds: BTreeSet::new() };
-    Calls::with(|calls| calls.failures.insert(member, failures));
-    work.await;
-
-    let failures = Calls::with(|calls| calls.failures.remove(&member));
-    failures.is_some_and(|failures| !failures.failed_kinds.is_empty())
 }
 
 /// Waits until a member reaches the call at which it crashes, and returns that member. Its disk has
@@ -100,7 +80,9 @@ pub(super) fn on_disk_call(
     method: &'static str,
     file: &str,
 ) -> io::Result<()> {
-    let Some(fault) = choose_fault(member, method, file) else { return Ok(()) };
+    let Some(fault) = number_member_call(member, method, file) else {
+        return meet_fate(member, disk, method, file);
+    };
 
     Calls::with(|calls| {
         calls.failed.insert(member);
@@ -112,9 +94,31 @@ pub(super) fn on_disk_call(
     inject(fault, disk, method)
 }
 
+/// Lets the faults of a member's disk decide the result of a call.
+fn meet_fate(member: u64, disk: &SimDisk, method: &'static str, file: &str) -> io::Result<()> {
+    let Some(fate) = disk_faults::decide(member, method, file) else { return Ok(()) };
+
+    // A member must outlast these on any file system. Only the device knows if they need space.
+    if fate == Fate::NoSpace && ["create", "sync"].contains(&method) {
+        disk.lack_space_once();
+        return Ok(());
+    }
+
+    trace_note(|| format!("a call of {method}({file}) fails on member {member}"));
+    record_fault();
+    Calls::with(|calls| calls.failed.insert(member));
+    if fate == Fate::NoSpace {
+        return Err(io::ErrorKind::StorageFull.into());
+    }
+    inject(CallFault::Error, disk, method)
+}
+
 /// Decides the result of a member's call of its network.
 pub(super) fn on_network_call(member: u64, method: &'static str) -> io::Result<()> {
-    if choose_fault(member, method, "").is_none() {
+    if disk_faults::fails_network_call(member, method) {
+        trace_note(|| format!("a call of {method} fails on member {member}"));
+        record_fault();
+    } else if number_member_call(member, method, "").is_none() {
         return Ok(());
     }
 
@@ -125,23 +129,11 @@ pub(super) fn on_network_call(member: u64, method: &'static str) -> io::Result<(
     Err(failure())
 }
 
-fn choose_fault(member: u64, method: &'static str, file: &str) -> Option<CallFault> {
-    let is_numbering = Calls::with(|calls| calls.is_numbering);
-    if is_numbering && let Some(fault) = number_call(&format!("member {member}"), method, file) {
-        return Some(fault);
+fn number_member_call(member: u64, method: &str, file: &str) -> Option<CallFault> {
+    if !Calls::with(|calls| calls.is_numbering) {
+        return None;
     }
-
-    let kind = Calls::with(|calls| {
-        let Failures { seed, failed_kinds } = calls.failures.get_mut(&member)?;
-        let kind = NumberedCall { number: 0, caller: "", method, file }.kind();
-        let stream = crc32fast::hash(kind.as_bytes()).into();
-        let is_chosen = Random::new(*seed, stream).one_in(FAILING_KINDS_ONE_IN);
-        (is_chosen && failed_kinds.insert(kind.clone())).then_some(kind)
-    })?;
-
-    trace_note(|| format!("a call of {kind} fails on member {member}"));
-    record_fault();
-    Some(CallFault::Error)
+    number_call(&format!("member {member}"), method, file)
 }
 
 /// Gives a call the next number. Returns the plan's fault if it hits that call.
@@ -192,7 +184,7 @@ fn inject(fault: CallFault, disk: &SimDisk, method: &str) -> io::Result<()> {
     }
 
     // A failed sync also loses its data, which only the disk can simulate.
-    if ["sync", "sync_directory"].contains(&method) {
+    if SYNCS.contains(&method) {
         disk.fail_syncs(1);
         return Ok(());
     }

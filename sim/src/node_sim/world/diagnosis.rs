@@ -8,11 +8,11 @@
 //! The checker reads the reports directly. Calls would disturb the idle cluster that others check.
 
 use super::any_node::with_node;
+use super::disk_faults::{sync_time, was_full};
 use super::member::{Member, configured};
 use super::network::Net;
 use super::older_builds::is_outdated;
 use super::separate;
-use super::slow_disk::sync_time;
 use crate::common::schedule::Mode;
 use crate::node_sim::context::RunState;
 use crate::node_sim::context::configurations::{self, Configuration};
@@ -146,14 +146,14 @@ impl DiagnosisChecker {
         };
 
         let member = truth.member(id);
-        let has_sound_disk = !member.disk().is_faulty() && sync_time(id).is_zero();
+        let has_sound_disk = !member.has_faulty_disk() && sync_time(id).is_zero();
         let (delay, is_false, fact) = match problem.code {
             EmptyStorage => (self.status_delay, truth.is_admitted(member), "its disk is admitted"),
             Lagging => (self.status_delay, truth.is_lost(member), "it has lost its disk"),
-            DiskFull | DiskLow if !member.was_full.get() => {
+            DiskFull | DiskLow if !was_full(id) => {
                 (Duration::ZERO, true, "its disk was never full")
             }
-            DiskFull | DiskLow => (self.disk_delay, !member.disk().is_faulty(), "it has space"),
+            DiskFull | DiskLow => (self.disk_delay, !member.has_faulty_disk(), "it has space"),
             DiskStalled => (self.disk_delay, has_sound_disk, "its disk works"),
             Unreachable => (self.network_delay, truth.is_linked(member), "it runs, and is linked"),
             NotMember => (self.status_delay, truth.is_admitted(member), "it is a member"),

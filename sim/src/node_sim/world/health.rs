@@ -3,13 +3,13 @@
 
 use super::any_node::{AnyNode, with_node};
 use super::diagnosis::DiagnosisChecker;
+use super::disk_faults::{is_flaky, sync_time};
 use super::host::Host;
 use super::member::{Member, configured};
 use super::network::Net;
 use super::older_builds::is_outdated;
 use super::reports::ReportChecker;
 use super::separate;
-use super::slow_disk::sync_time;
 use crate::common::schedule::Mode;
 use crate::node_sim::checkers::confirmations;
 use crate::node_sim::checkers::restarts;
@@ -98,6 +98,7 @@ pub(crate) async fn monitor(plan: Arc<Plan>, net: Net, members: Rc<Vec<Member>>)
         if plan.settings.mode == Mode::BeyondDisks
             || StateFaults::with(|faults| !faults.active.is_empty())
             || configured(&members).any(|member| has_lost_data(member) || is_outdated(member.node))
+            || configured(&members).any(|member| is_flaky(member.node))
         {
             disturbances.record_fault();
         }
@@ -115,6 +116,7 @@ pub(crate) async fn monitor(plan: Arc<Plan>, net: Net, members: Rc<Vec<Member>>)
 
 fn sample_applied(member: &Member) {
     let is_covered = !member.host.is_faulty()
+        && !is_flaky(member.node)
         && !is_witness(member.node)
         && sync_time(member.node) <= Duration::from_secs(1);
     let channel = member.host.state.handle().filter(|_| is_covered).map(|node| node.status());

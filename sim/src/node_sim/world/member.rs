@@ -4,11 +4,11 @@
 use super::any_node::{AnyNode, with_node};
 use super::calls;
 use super::database::Files;
+use super::disk_faults;
 use super::host::{DiskLatency, Host, HostState, ProcessFault, base_config};
 use super::network::{Net, proxy};
 use super::process::{Invitation, serve};
 use super::register::Register;
-use super::slow_disk::with_slow_syncs;
 use crate::common::random::Random;
 use crate::common::schedule::Mode;
 use crate::common::schedule::cluster::SECTOR_BYTES;
@@ -46,10 +46,6 @@ pub(crate) struct Member {
     pub(crate) node: u64,
     pub(crate) host: Host<AnyNode>,
     state: Arc<MemberState>,
-    /// Whether a fault currently affects the member's disk.
-    pub(crate) disk_busy: Cell<bool>,
-    /// Whether the disk has ever been full.
-    pub(super) was_full: Cell<bool>,
     /// While the database is lost, a member that has a recent one.
     pub(crate) source: Cell<Option<u64>>,
 }
@@ -160,17 +156,13 @@ impl Member {
             is_left_alone: AtomicBool::new(false),
         });
 
+        let fates = Random::new(settings.seed, streams::PER_MACHINE * node + streams::DISK_FATES);
+        disk_faults::install(node, state.sized_disk(), fates);
+
         let task_state = Arc::clone(&state);
         let main = move || serve(Arc::clone(&task_state));
         let host = Host::start(format!("member {node}"), Arc::clone(&state.host), main);
-        Self {
-            node,
-            host,
-            state,
-            disk_busy: Cell::default(),
-            was_full: Cell::default(),
-            source: Cell::default(),
-        }
+        Self { node, host, state, source: Cell::default() }
     }
 
     /// The running node, unless the member is the witness, which serves no clients.
@@ -248,6 +240,7 @@ impl Member {
             ProcessFault::Kill => record_down(self.node, "process killed"),
         }
 
+        disk_faults::record_crash(self.node);
         if self.is_in_memory() {
             count_event("members in memory that restarted");
             self.reset_identity();
@@ -314,15 +307,14 @@ impl Member {
         self.disk().attach().used_bytes().expect("a new handle works")
     }
 
-    /// Leaves no free space on the disk.
-    pub(crate) fn fill_disk(&self) {
-        self.limit_disk(0);
+    /// Returns whether no fault controls when the member's process stops and starts.
+    pub(crate) fn is_free(&self) -> bool {
+        !self.host.is_reserved() && !disk_faults::has_procedure(self.node)
     }
 
-    /// Limits the total size of the files.
-    pub(crate) fn limit_disk(&self, capacity_bytes: u64) {
-        self.was_full.set(true);
-        self.disk().set_capacity(capacity_bytes);
+    /// Returns whether the disk is stalled, is short of space, or fails or delays calls at random.
+    pub(crate) fn has_faulty_disk(&self) -> bool {
+        self.disk().is_faulty() || disk_faults::is_flaky(self.node)
     }
 
     /// Cuts the machine's power and replaces its disk by an empty one. Pending jobs of the old disk
@@ -330,6 +322,7 @@ impl Member {
     pub(crate) fn wipe(&self) {
         self.power_cut();
         self.state.host.replace_disk();
+        disk_faults::replace(self.node, self.state.sized_disk());
         *self.state.joined_topology.lock().expect("lock is not poisoned") = None;
         self.reset_identity();
     }
@@ -517,25 +510,34 @@ impl MemberState {
             self.host.disk().stop_after_name_changes(0, operations);
         }
 
-        let may_be_slow = self.plan().settings.slow_sync > 0 || self.plan().has_action("slow-disk");
         let env = match self.storage {
-            StorageKind::Disk if may_be_slow => {
-                self.host.env_with_disk(with_slow_syncs(self.node, self.attach_disk()))
-            }
             StorageKind::Disk => self.host.env_with_disk(self.attach_disk()),
             StorageKind::Memory => self.host.env_with_disk(Arc::new(MemoryDisk::new())),
         };
         proxy::configure(env, self.shared.plan.settings.seed, self.node)
     }
 
-    /// Returns a process's handle to the disk, whose calls may fail, and are checked.
+    /// Gives the current disk a random size, which suffices for any run, and returns the disk.
+    fn sized_disk(&self) -> SimDisk {
+        const SEGMENTS: RangeInclusive<u64> = 1 << 15..=1 << 27;
+
+        let settings = &self.plan().settings;
+        let stream = streams::PER_MACHINE * self.node + streams::DISK_SIZE;
+        let segments = Random::new(settings.seed, stream).logarithmic(SEGMENTS);
+
+        let disk = self.host.disk();
+        disk.set_size(segments * settings.segment_bytes);
+        disk
+    }
+
+    /// Returns a process's handle to the disk, whose calls may fail or be late, and are checked.
     fn attach_disk(&self) -> Arc<dyn Disk> {
         let node = self.node;
         let disk = self.host.disk();
-        self.host.disk().attach_with(move |method, file| {
+        disk_faults::with_delays(self.host.disk().attach_with(move |method, file| {
             power_cuts::on_disk_call(node, &disk);
             calls::on_disk_call(node, &disk, method, file)
-        })
+        }))
     }
 
     /// Returns the configuration with which the machine joins: its topology contains only the

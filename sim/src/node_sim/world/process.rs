@@ -8,7 +8,7 @@ use super::any_node::{AnyNode, with_node};
 use super::database;
 use super::host::{CLUSTER_NAME, Exit};
 use super::member::MemberState;
-use super::{calls, older_builds, receiver, separate, staging};
+use super::{calls, disk_faults, older_builds, receiver, separate, staging};
 use crate::common::excuse::Excuse;
 use crate::common::random::Random;
 use crate::common::restart_states::Found;
@@ -106,8 +106,7 @@ pub(crate) async fn serve(state: Arc<MemberState>) -> Exit {
 
     let stop = with_node!(node, inner => state.host.publish(node.clone(), inner.stopped()).await);
     record_down(state.node, &format!("stopped: {stop}"));
-    // The process has ended, so its pending disk jobs end too.
-    state.host.disk().kill();
+    state.end_disk_jobs();
     state.after_stop(&stop)
 }
 
@@ -131,6 +130,12 @@ impl MemberState {
         const DELAY_MS: RangeInclusive<u64> = 50..=500;
 
         Exit::RestartAfter(Duration::from_millis(self.host.random().in_range(DELAY_MS)))
+    }
+
+    /// Drops the pending disk jobs of a process that has ended by itself.
+    fn end_disk_jobs(&self) {
+        self.host.disk().kill();
+        disk_faults::record_crash(self.node);
     }
 
     /// Makes an operator's mistakes at some starts of one member: puts data into a new database, or
@@ -189,7 +194,7 @@ impl MemberState {
         }
 
         record_down(self.node, &format!("stopped: {}", node.shutdown().await));
-        self.host.disk().kill();
+        self.end_disk_jobs();
         Some(self.restart_later())
     }
 
@@ -291,7 +296,7 @@ impl MemberState {
                 return Exit::StayOff;
             }
             Stop::Disk(_) if is_set(&self.has_disk_errors) => {
-                count_event("members that a failed sync stopped");
+                count_event("members that a crash point stopped");
             }
             Stop::Removed(_) if is_set(&self.is_leaving) => {
                 count_event("members that left");

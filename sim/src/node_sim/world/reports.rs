@@ -7,9 +7,9 @@
 //! - The files are those of the member's role, and are within the documented bounds.
 
 use super::any_node::with_node;
+use super::disk_faults::{is_flaky, sync_time};
 use super::files::{belongs_to_state, is_unfinished_snapshot, snapshot_index};
 use super::member::Member;
-use super::slow_disk::sync_time;
 use crate::checkers::describe;
 use crate::node_sim::context::activity::{self, Activity};
 use crate::node_sim::context::conditions::is_witness;
@@ -90,7 +90,8 @@ fn find_discrepancies(member: &Member) -> Vec<String> {
     found.compare_core(&report);
 
     // A member learns of its files and its space through disk jobs.
-    if !member.is_in_memory() && !member.disk().is_stalled() && sync_time(member.node).is_zero() {
+    let is_late = member.disk().is_stalled() || !sync_time(member.node).is_zero();
+    if !member.is_in_memory() && !is_late && !is_flaky(member.node) {
         found.compare_space(member, &report);
         found.compare_files(member, &report.status);
     }

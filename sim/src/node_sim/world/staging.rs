@@ -7,6 +7,7 @@
 
 use super::calls::{self, Command};
 use super::database::{self, has_file};
+use super::disk_faults;
 use super::host::ProcessFault::{Kill, PowerCut};
 use super::member::{Member, MemberState};
 use super::origin::{Origin, stage_other_data};
@@ -161,6 +162,7 @@ pub(super) async fn repeat(state: &MemberState, env: &Environment) -> bool {
     // An import reads a database, which may fail too.
     let has_cause = state.has_disk_errors.load(Ordering::Relaxed)
         || state.host.disk().is_faulty()
+        || disk_faults::is_flaky(node)
         || calls::has_failed(node)
         || error.to_string().contains(database::CRASH);
     ensure(has_cause, "staging can be repeated", || {

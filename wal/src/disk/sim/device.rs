@@ -33,7 +33,9 @@ pub(super) struct Device {
     pub(super) misdirected: u32,
     /// The jobs that are held back during a stall; `None` if the disk is not stalled.
     pub(super) stalled: Option<Vec<PendingJob>>,
+    pub(super) size: u64,
     pub(super) capacity: u64,
+    pub(super) lacks_space_once: bool,
     pub(super) operations: u64,
     /// The number of syncs, and the bytes that they and new files have written.
     pub(super) syncs: u64,
@@ -77,8 +79,11 @@ pub(super) enum NameChange {
 }
 
 impl Device {
-    pub(super) fn used_bytes(&self) -> u64 {
-        self.inodes.values().map(|inode| inode.bytes.len() as u64).sum()
+    /// Returns `None` if the space is unlimited.
+    pub(super) fn free_bytes(&self) -> Option<u64> {
+        let total = self.size.min(self.capacity);
+        let used = self.inodes.values().map(|inode| inode.bytes.len() as u64).sum();
+        (total < u64::MAX).then(|| total.saturating_sub(used))
     }
 
     pub(super) fn new(seed: u64) -> Self {
@@ -98,7 +103,9 @@ impl Device {
             failing_reads: 0,
             misdirected: 0,
             stalled: None,
+            size: u64::MAX,
             capacity: u64::MAX,
+            lacks_space_once: false,
 
             operations: 0,
             syncs: 0,
@@ -337,9 +344,10 @@ impl Device {
     /// Makes a file's unsynced sectors durable, unless a fault is injected: an I/O error, a full
     /// disk, a sync that does nothing, or a misdirected write.
     pub(super) fn sync(&mut self, inode_number: u64) -> io::Result<()> {
+        let lacks_space = std::mem::take(&mut self.lacks_space_once);
         self.count_operation()?;
         let fails = self.should_fail_sync();
-        let is_full = self.occurs(self.faults.full_syncs);
+        let is_full = self.occurs(self.faults.full_syncs) || lacks_space;
         let Some(inode) = self.inodes.get_mut(&inode_number) else { return Ok(()) };
 
         if fails {

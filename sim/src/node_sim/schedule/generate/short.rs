@@ -85,6 +85,7 @@ impl Plan {
         plan.add_few_faults(random);
         additions[position(seed, additions.len())](&mut plan, random);
         plan.add_failures_and_retries(random);
+        plan.add_flaky_disks();
         plan.completed()
     }
 
