@@ -20,6 +20,8 @@ pub mod mark;
 mod marker;
 pub(crate) mod member_files;
 pub mod open;
+#[cfg(madsim)]
+pub mod preview;
 pub(crate) mod previous_run;
 pub(crate) mod promise;
 pub(crate) mod record_file;

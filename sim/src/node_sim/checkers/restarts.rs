@@ -33,13 +33,15 @@ pub(crate) fn sample(member: u64, status: Option<&Status>) {
     });
 }
 
+/// Returns the index with which this incarnation must restart.
+pub(super) fn promised(incarnation: u64) -> u64 {
+    Applied::with(|applied| applied.promised.get(&incarnation).copied()).unwrap_or(0)
+}
+
 /// Checks the first status of a process whose disk has lost nothing that was synced.
 pub(crate) fn check_start(status: &Status) {
     let Status { node, commit, .. } = *status;
-    sample(node, None);
-
-    let promised =
-        Applied::with(|applied| applied.promised.get(&status.incarnation.0).copied()).unwrap_or(0);
+    let promised = promised(status.incarnation.0);
     ensure(commit >= promised, NAME, || {
         format!("member {node} had long applied entry {promised}, but restarts with {commit}")
     });

@@ -64,6 +64,7 @@ impl Nemesis {
         member.host.try_reserve();
         let procedure = DiskFault::Procedure.begin(member.node);
         member.mark_suspect();
+        power_cuts::record_damage(member.node);
 
         match planned.step.action {
             Action::Wipe { .. } => {
@@ -157,7 +158,6 @@ impl Nemesis {
         planned.record_begin();
         let newest = member.file_names().into_iter().rfind(|name| name.starts_with("segment-"));
         member.disk().lose(&newest.expect("a formed member has a log"));
-        power_cuts::record_lost_file(member.node);
 
         wait_until(DISK_TIMEOUT, POLL_INTERVAL, || !member.is_up()).await;
         self.record_before_stop(member);

@@ -176,7 +176,7 @@ impl Nemesis {
 
 async fn restore_alone(member: &Member, backup: &Backup) {
     // A restore leaves out no member of its topology.
-    let mut config = member.copy_settings().0();
+    let mut config = member.joining_config();
     config.topology.members.retain(|entry| entry.id == member.node);
     let own_island = config.topology.members[0].island.clone();
     config.topology.islands.retain(|island| island.name == own_island);

@@ -40,6 +40,10 @@ impl Subscriber for Capture {
     }
 
     fn event(&self, event: &Event<'_>) {
+        if running::is_muted() {
+            return;
+        }
+
         if matches!(*event.metadata().level(), Level::WARN | Level::ERROR) {
             activity::record(current_member(), Activity::Warning);
         }

@@ -33,13 +33,14 @@ pub(super) fn observe(probe: Probe<'_>) {
         Probe::Sent(message) => {
             protocol::observe(probe);
             witness::check_sent(message);
+            power_cuts::record_sent(message);
             cluster::record_sent(message);
         }
         Probe::Received(message) => cluster::record_received(message),
         Probe::Iteration { member, status, applied, newest: (index, configuration) } => {
             record_configuration(member.node.0, index, configuration, status.committed);
             log_time::record_iteration(member.node.0, status, applied);
-            power_cuts::record_iteration(member.node.0, status);
+            power_cuts::record_iteration(member, status);
             cluster::record_iteration(member, status, applied);
         }
         Probe::Output(raft, _) => {

@@ -402,10 +402,10 @@ fn revert(member: &Member, Image { files, database }: &Image) {
     // Of all checkers, only those of the protocol allow for a reverted disk.
     Excuse::IgnoredSync.count();
     Findings::with(|findings| findings.is_suspended = true);
-    power_cuts::forget(member.node);
 
     count_event("disks reverted");
     member.wipe();
+    power_cuts::record_damage(member.node);
     protocol::expect_rollback(member.node);
     member.database().replace(database.clone());
     restore_files(&member.disk(), files).expect("the new disk has no faults");

@@ -72,7 +72,13 @@ impl NodeClient {
     /// separate clusters. Checks that the backup is as recent as its consistency requires.
     pub(crate) async fn back_up(&self, member_id: u64) {
         let member = self.member(member_id);
-        if let Some(survivor) = Survivor::copy(member) {
+        let seed = self.next_random();
+        let copy = if seed.is_multiple_of(2) {
+            Survivor::copy(member)
+        } else {
+            Survivor::after_power_cut(member, seed)
+        };
+        if let Some(survivor) = copy {
             rewinds::record(&survivor);
             Copies::with(|copies| copies.survivors.push(survivor));
         }

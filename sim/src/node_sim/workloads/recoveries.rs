@@ -1,5 +1,6 @@
 //! The disaster recovery workload: the storage of a running or crashed member is copied at an
-//! arbitrary time, and recovered as a separate cluster. Some copies are corrupted first.
+//! arbitrary time, and recovered as a separate cluster. Some copies are what a power cut would
+//! leave, and some are corrupted.
 //!
 //! Invariants:
 //! - The recovery keeps every intact entry, committed or not, and then behaves like a restore.
@@ -38,8 +39,7 @@ const OPERATIONS_BEFORE_CUT_MAX: u64 = 60;
 
 /// A copy of a member's storage.
 pub(super) struct Survivor {
-    /// Returns the member's settings.
-    pub(super) config: Box<dyn Fn() -> Config>,
+    pub(super) config: Config,
     pub(super) files: Vec<(String, Bytes)>,
     pub(super) database: Files,
     pub(super) is_corrupt: bool,
@@ -51,9 +51,19 @@ impl Survivor {
     /// Copies a member's storage. Returns `None` if the member has no readable disk with data, or
     /// if its database is lost or does not belong to its log.
     pub(super) fn copy(member: &Member) -> Option<Self> {
-        let files = copy_files(&member.disk())
-            .ok()
-            .filter(|files| !files.is_empty() && !is_witness(member.node))?;
+        Self::read(member, &member.disk(), member.database().copy())
+    }
+
+    /// Like [`copy`](Self::copy), for what a power cut with this `seed` would leave.
+    pub(super) fn after_power_cut(member: &Member, seed: u64) -> Option<Self> {
+        let disk = member.disk().after_power_cut(seed);
+        let survivor = Self::read(member, &disk, member.database().after_power_cut())?;
+        Some(Self { has_synced: false, ..survivor })
+    }
+
+    fn read(member: &Member, disk: &SimDisk, database: Files) -> Option<Self> {
+        let files =
+            copy_files(disk).ok().filter(|files| !files.is_empty() && !is_witness(member.node))?;
 
         // The operator may have started the store by mistake, and that storage is not this
         // program's.
@@ -64,7 +74,6 @@ impl Survivor {
             return None;
         }
 
-        let (config, database) = member.copy_settings();
         if Excuse::NoRecentDatabase.applies_if(
             member.source.get().is_some()
                 || database.contents().register.is_unexplained()
@@ -74,7 +83,7 @@ impl Survivor {
         }
 
         Some(Self {
-            config,
+            config: member.joining_config(),
             files,
             database,
             is_corrupt: member.is_suspect(),
@@ -112,7 +121,7 @@ fn has_snapshot(disk: &SimDisk) -> bool {
 }
 
 pub(super) async fn check(survivor: Survivor, mut random: Random) {
-    let member = (survivor.config)().node;
+    let member = survivor.config.node;
     if let Err(error) = recover(survivor, &mut random).await {
         report!(NAME, "in a recovery from member {member}: {error}");
     }
@@ -135,7 +144,7 @@ async fn recover(mut survivor: Survivor, random: &mut Random) -> Result<(), Fail
         may_be_irreparable = true;
     }
 
-    let config = &survivor.config;
+    let config = || survivor.config.clone();
     let entropy = random.next();
     let env = || Environment { disk: disk.attach(), ..restore_env(entropy, clock) };
     let plan_in =

@@ -64,7 +64,7 @@ pub(crate) fn record_install(member: u64) {
 
 impl Directory {
     fn of(survivor: &Survivor) -> Self {
-        let member = (survivor.config)().node;
+        let member = survivor.config.node;
         let is_snapshot = |name: &str| name.starts_with("snapshot-") && name.ends_with(".holm");
         let has_snapshot = survivor.files.iter().any(|(name, _)| is_snapshot(name));
 

@@ -150,8 +150,18 @@ impl Files {
 
     /// Loses some or all unsynced commits in half of the cases. What remains is durable.
     pub(crate) fn power_cut(&self) {
-        let contents = if self.one_in(2) { self.earlier_contents() } else { self.contents() };
-        self.replace(contents);
+        self.replace(self.surviving_contents());
+    }
+
+    /// Like [`copy`](Self::copy), for what a power cut would leave.
+    pub(crate) fn after_power_cut(&self) -> Self {
+        let copy = Self::default();
+        copy.replace(self.surviving_contents());
+        copy
+    }
+
+    fn surviving_contents(&self) -> Contents {
+        if self.one_in(2) { self.earlier_contents() } else { self.contents() }
     }
 
     /// Returns the contents at the last sync, or at any time since.

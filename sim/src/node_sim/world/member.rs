@@ -371,11 +371,9 @@ impl Member {
         (config, Environment { disk: Arc::new(MemoryDisk::new()), ..self.state.env() })
     }
 
-    /// Returns the settings and a copy of the database with which a copy of the disk is opened.
-    pub(crate) fn copy_settings(&self) -> (Box<dyn Fn() -> Config>, Files) {
-        let shared = Arc::clone(&self.state.shared);
-        let node = self.node;
-        (Box::new(move || shared.config(node, Start::Join)), self.state.database.copy())
+    /// Returns the configuration with which a copy of the disk is opened.
+    pub(crate) fn joining_config(&self) -> Config {
+        self.state.config(Start::Join)
     }
 
     /// Returns the configuration with which the member founds the cluster.
@@ -533,9 +531,14 @@ impl MemberState {
     /// Returns a process's handle to the disk, whose calls may fail or be late, and are checked.
     fn attach_disk(&self) -> Arc<dyn Disk> {
         let node = self.node;
+        let config = Mutex::new(self.config(Start::Join));
         let disk = self.host.disk();
         disk_faults::with_delays(self.host.disk().attach_with(move |method, file| {
-            power_cuts::on_disk_call(node, &disk);
+            power_cuts::on_disk_call(
+                &mut config.lock().expect("it is not poisoned"),
+                &disk,
+                method,
+            );
             calls::on_disk_call(node, &disk, method, file)
         }))
     }

@@ -260,6 +260,8 @@ impl MemberState {
             report!(DURABLE, "member {node} acknowledged {durable}, but its log ends at {last}");
         }
 
+        // The samples of the previous process may be those of another disk.
+        restarts::sample(node, None);
         if !may_be_corrupt() {
             restarts::check_start(status);
         }
