@@ -495,11 +495,16 @@ fn save_atomically(
     last: &EntryId,
     write: impl FnOnce(&str) -> io::Result<Snapshot>,
 ) -> io::Result<Snapshot> {
+    // An earlier save may have been unable to remove its file.
+    for name in disk.list()?.iter().filter(|name| is_unfinished(name)) {
+        remove_if_exists(disk, name)?;
+    }
+
+    // On a full disk, the rename can fail too.
     let name = snapshot_name(last);
     let unfinished = format!("{name}.new");
-    remove_if_exists(disk, &unfinished)?;
-
-    let result = write(&unfinished);
+    let result =
+        write(&unfinished).and_then(|saved| disk.rename(&unfinished, &name).map(|()| saved));
     if result
         .as_ref()
         .is_err_and(|error| is_disk_full(error) || error.kind() == io::ErrorKind::InvalidData)
@@ -507,9 +512,8 @@ fn save_atomically(
         // Free the space until the next attempt.
         remove_if_exists(disk, &unfinished)?;
     }
-    let saved = result?;
 
-    disk.rename(&unfinished, &name)?;
+    let saved = result?;
     disk.sync_directory()?;
 
     register_snapshot(disk, shared, last)?;

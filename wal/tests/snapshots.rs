@@ -100,6 +100,23 @@ fn stream_error_saves_nothing() {
 }
 
 #[test]
+fn saves_without_space_leave_no_growing_remains() {
+    for (failing_methods, remains) in [(&["rename"][..], 0), (&["rename", "remove"], 1)] {
+        let device = SimDisk::new(1, SimDisk::inline_runner());
+        let disk = device.attach_with(move |method, _| {
+            let fails = failing_methods.contains(&method);
+            if fails { Err(std::io::ErrorKind::StorageFull.into()) } else { Ok(()) }
+        });
+
+        let (snapshots, ..) = Snapshots::open(disk.clone()).expect("opened");
+        for index in [3, 5, 20] {
+            snapshots.save_job(&snapshot(index))().expect_err("the disk is full");
+        }
+        assert_eq!(disk.list().expect("listed").len(), remains, "{failing_methods:?}");
+    }
+}
+
+#[test]
 fn save_is_atomic_under_power_cuts() {
     for crash_point in 0..64 {
         let disk = SimDisk::new(crash_point, SimDisk::inline_runner());

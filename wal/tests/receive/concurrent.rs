@@ -79,9 +79,9 @@ fn newer_save_aborts_transfer_at_any_step() {
 fn store_during_save_survives_if_newer() {
     let incoming = snapshot(7, 3000);
     for (saved_index, kept) in [(5, Some(3000)), (9, None)] {
-        // The save has six steps: it removes an old file, creates, writes, syncs and renames the
-        // new file, and syncs the directory. It must hold no lock during any step.
-        for step in 0..6 {
+        // The save has five steps: it creates, writes, syncs and renames the new file, and syncs
+        // the directory. It must hold no lock during any step.
+        for step in 0..5 {
             let (disk, slot) = disk_with_slot();
             let (snapshots, _, _) = Snapshots::open(disk).expect("opened");
             let job = snapshots.store_job(chunks(&incoming, 0, 800));
