@@ -55,13 +55,13 @@ fn read_body(file: &dyn File, me: MemberId) -> io::Result<Option<Vec<u8>>> {
 
 /// Durably replaces the file. Only one save of a file may run at a time.
 pub(crate) fn save(disk: &dyn Disk, name: &str, me: MemberId, body: &[u8]) -> io::Result<()> {
-    let bytes = [&[VERSION][..], &checksum(body, me), body].concat();
-
     // The member may have loaded the body of an interrupted save, so a crash must not revert it.
     let temporary = temporary_name(name);
     if let Some(file) = open_if_present(disk, &temporary)?
-        && read_body(&*file, me)?.is_some()
+        && let Some(earlier) = read_body(&*file, me)?
     {
+        // After a failed sync, the page cache has bytes that no later sync would write.
+        file.write(0, &[&encode(&earlier, me)])?;
         file.sync()?;
         disk.rename(&temporary, name)?;
         disk.sync_directory()?;
@@ -69,6 +69,7 @@ pub(crate) fn save(disk: &dyn Disk, name: &str, me: MemberId, body: &[u8]) -> io
 
     // The new body must be durable before it replaces the old one.
     remove_if_present(disk, &temporary)?;
+    let bytes = encode(body, me);
     let file = disk.create_to_fill(&temporary, bytes.len() as u64)?;
     file.write(0, &[&bytes])?;
     file.sync()?;
@@ -95,8 +96,38 @@ fn temporary_name(name: &str) -> String {
     format!("{name}.new")
 }
 
+fn encode(body: &[u8], me: MemberId) -> Vec<u8> {
+    [&[VERSION][..], &checksum(body, me), body].concat()
+}
+
 fn checksum(body: &[u8], me: MemberId) -> [u8; CHECKSUM_BYTES] {
     let hash =
         digest::hash_parts(&[&me.node.0.to_le_bytes(), &me.incarnation.0.to_le_bytes(), body]);
     *hash.first_chunk().expect("32 bytes")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use holm_wal::SimDisk;
+
+    #[test]
+    fn save_after_failed_sync_survives_any_power_cut() {
+        let me = MemberId::default();
+        for operations in 0..12 {
+            let device = SimDisk::new(operations, SimDisk::inline_runner());
+            let disk = device.attach();
+            save(&*disk, "file", me, b"first").unwrap();
+            device.fail_syncs(1);
+            save(&*disk, "file", me, b"second").unwrap_err();
+
+            device.stop_after(device.operations() + operations);
+            let is_saved = save(&*disk, "file", me, b"third").is_ok();
+            device.power_cut();
+
+            let body = load(&*device.attach(), "file", me).unwrap();
+            let body = body.unwrap_or_else(|| panic!("lost after {operations} operations"));
+            assert!(!is_saved || body == b"third");
+        }
+    }
 }
