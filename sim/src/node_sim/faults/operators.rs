@@ -15,9 +15,9 @@ use crate::node_sim::world::any_node::AnyNode;
 use crate::node_sim::world::any_node::with_node;
 use crate::node_sim::world::member::{Member, configured};
 use holm_raft_core::MemberRole;
+use holm_runtime::Error;
 use holm_runtime::handle::NodeInternals;
 use holm_runtime::members::{Change, MembershipError, Promotion};
-use holm_runtime::{Error, Role};
 use std::time::Duration;
 use tokio::time::sleep;
 
@@ -251,12 +251,12 @@ impl Nemesis {
             sleep(POLL_INTERVAL.max(self.plan.sample_interval())).await;
             let configuration = configurations::latest_committed();
             for member in self.members.iter() {
-                // A member that has lost its disk waits as a new incarnation, while the
-                // configuration still lists the old one.
+                // A member that has lost its disk runs as a new incarnation, while the
+                // configuration still lists the old one. It may have entries, if a leader has
+                // crashed before its readmission was committed.
                 let is_other_incarnation =
                     |configured: &ConfiguredMember| configured.incarnation != member.incarnation();
-                let is_waiting = member.has_status(|status| status.role() == Role::Waiting);
-                if !is_waiting
+                if !member.is_up()
                     || member.is_in_memory()
                     || !configuration.member(member.node).is_some_and(is_other_incarnation)
                 {
