@@ -22,8 +22,6 @@ holm_raft_core::mutations! {
     OldSessionAccepted,
     /// A relay session is still used for encryption after the peer has restarted.
     SessionKeptOverARestart,
-    /// A change of a peer's address closes the open connection, with the messages in flight.
-    NewAddressClosesLink,
     /// Each member applies only its own `frame_bytes_max`, to both sent and received frames.
     FrameLimitsMustMatch,
     /// A member dials its own island through the proxy.

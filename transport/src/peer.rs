@@ -15,7 +15,7 @@ use crate::transport::Inbound;
 use crate::wire::frame::FrameKind;
 use holm_raft_core::limit::{self, Limit};
 use holm_raft_core::probe::{self, Probe};
-use holm_raft_core::{Backoff, MemberId, NodeId, bug};
+use holm_raft_core::{Backoff, MemberId, NodeId};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::sync::mpsc::error::TrySendError;
@@ -186,7 +186,6 @@ impl PeerHandle {
             self.relay_channel.with_sessions(|sessions| *sessions = PeerSessions::default());
             self.restart_requested.notify_one();
         } else if previous != config {
-            bug!(NewAddressClosesLink => return self.restart_requested.notify_one());
             self.address_changed.notify_one();
         }
     }

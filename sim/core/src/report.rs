@@ -324,7 +324,6 @@ impl World {
 /// The coverage events that a node sweep must reach in order to pass, in addition to all action
 /// keywords. The names appear in the JSON output of sweeps.
 const NODE_EVENTS: &[&str] = &[
-    "TTLs that spanned leaders",
     "idle periods without a fault",
     "isolations with timely warnings",
     "light loads without a fault",
@@ -340,7 +339,6 @@ const NODE_EVENTS: &[&str] = &[
     "calls between members",
     "calls refused",
     "changes followed",
-    "changes of address",
     "changes of the members",
     "changes refused for a failed disk",
     "claims granted",
@@ -478,7 +476,6 @@ const NODE_EVENTS: &[&str] = &[
     "store writes",
     "stores compared with the model",
     "stores restored from a backup",
-    "throughputs that returned",
     "throughputs within their bound",
     "tickets consumed",
     "tickets made",

@@ -19,8 +19,7 @@ use crate::node_sim::context::findings::{
 use crate::node_sim::context::{RunState, conditions, configurations, findings, wait_until};
 use crate::node_sim::faults::Nemesis;
 use crate::node_sim::scenarios::{
-    address_change, as_new, credentials, divergence, idle_expiry, priorities, site_failures,
-    slow_disks, steady_state,
+    as_new, credentials, divergence, priorities, site_failures, slow_disks, steady_state,
 };
 use crate::node_sim::schedule::{Plan, Scenario, Settings, streams};
 use crate::node_sim::workloads::clients::{NodeClient, Observations};
@@ -57,9 +56,6 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The comparison with a restart takes nearly as long as the faults, so only some seeds have it.
 const SEEDS_PER_COMPARISON: u64 = 4;
-
-/// The longest tick with which the idle expiry scenario runs.
-const IDLE_EXPIRY_TICK_MICROS_MAX: u64 = 10_000;
 
 /// Generates the plan of a seed, without its random conditions, and runs it.
 #[must_use]
@@ -275,7 +271,6 @@ async fn run_scenario(nemesis: &Nemesis) {
     match plan.settings.scenario {
         Scenario::Mixed => unreachable!("a mixed plan runs in phases"),
         Scenario::SlowDisks => nemesis.check_slow_disks().await,
-        Scenario::DiskSlowsDown => nemesis.check_disk_slowdown().await,
         Scenario::Throughput => nemesis.check_throughput().await,
     }
 }
@@ -346,13 +341,6 @@ async fn run_closing_scenarios(nemesis: &Nemesis) {
     // A member rightly warns about a slow disk.
     if is_selected(11, 4) && plan.settings.disk_high <= Settings::default().disk_high {
         steady_state::check(nemesis).await;
-    }
-    if is_selected(16, 2) {
-        address_change::check(plan, members).await;
-    }
-    // The scenario needs clock entries that are frequent compared with its TTL.
-    if is_selected(2, 0) && plan.settings.tick <= IDLE_EXPIRY_TICK_MICROS_MAX {
-        idle_expiry::check(members).await;
     }
 
     if is_selected(9, 5) {

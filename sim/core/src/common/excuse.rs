@@ -97,8 +97,6 @@ excuses! {
         "Members that keep their log in memory lose it at a restart";
     EvidenceOutOfReach: "docs/guide/guarantees.md",
         "No protocol can detect a rollback if all evidence of it is out of reach";
-    LeaderChange: "docs/guide/guarantees.md",
-        "Log time advances only while there is a leader, so an outage delays expiry";
     UnknownOutcome: "docs/guide/guarantees.md",
         "A command whose call times out may still take effect";
     TransferNeedsSpace: "docs/guide/databases.md",

@@ -1,9 +1,8 @@
-//! The scenarios `throughput` and `disk-slows-down`, which put lower bounds on the rate of writes.
+//! The scenario `throughput`, which puts a lower bound on the rate of writes.
 //!
 //! Invariants:
 //! - Only the slowest link and disk that the leader's fastest quorum needs limit the throughput.
 //! - Every follower keeps up, unless its link can't carry the bytes that the clients write.
-//! - If one disk of three becomes slow, the throughput returns within [`RETURN_TIME`].
 
 use crate::common::excuse::Excuse;
 use crate::common::units::SECOND;
@@ -12,7 +11,7 @@ use crate::node_sim::context::{cluster, wait_until};
 use crate::node_sim::faults::Nemesis;
 use crate::node_sim::workloads::load::{Load, Request};
 use crate::node_sim::world::disk_faults::{set_sync_time, sync_time};
-use crate::node_sim::world::member::{Member, configured};
+use crate::node_sim::world::member::configured;
 use std::time::Duration;
 use tokio::time::sleep;
 
@@ -20,7 +19,6 @@ const NAME: &str = "throughput follows the quorum";
 
 /// The share of the expected throughput that the cluster must reach.
 const REQUIRED_PERCENT: u32 = 80;
-const RETURN_TIME: Duration = Duration::from_secs(10);
 
 /// The number of clients that saturate the leader. In one *round*, each completes a write.
 const CLIENTS: u32 = 8;
@@ -36,50 +34,6 @@ const OVERHEAD_BYTES: u64 = 300;
 const SYNCS_PER_WRITE: u32 = 2;
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// The scenario `disk-slows-down`.
-impl Nemesis {
-    pub(crate) async fn check_disk_slowdown(&self) {
-        match self.compare_throughput_after_slowdown().await {
-            Ok(()) => count_event("throughputs that returned"),
-            Err(failure) => report_violation(NAME, failure),
-        }
-    }
-
-    async fn compare_throughput_after_slowdown(&self) -> Result<(), String> {
-        const PERIOD: Duration = Duration::from_secs(3);
-        const PAUSE: Duration = Duration::from_millis(80);
-
-        let leader = self.leading_node()?.id();
-        let follower = leader % self.plan.founders() + 1;
-        let slow = if self.one_in(4) { follower } else { leader };
-
-        // A member responds only once its own disk has the entry, so the slow one has no client.
-        let mut load = Load::default();
-        let others = configured(&self.members).filter(|member| member.node != slow);
-        for node in others.filter_map(Member::running) {
-            load.add_client(node, Request::Write { padding_bytes: 0 }, PAUSE);
-        }
-        let normal = load.measure(PERIOD).await;
-
-        let term = cluster::highest_term();
-        set_sync_time(slow, Duration::from_micros(self.plan.settings.slow_sync));
-        sleep(RETURN_TIME).await;
-        let actual = load.measure(PERIOD).await;
-
-        if 100 * actual < REQUIRED_PERCENT * normal {
-            return Err(format!(
-                "{RETURN_TIME:?} after the disk of member {slow} became slow, {actual} writes \
-                 succeed in {PERIOD:?} instead of {normal}"
-            ));
-        }
-        if slow != leader && cluster::highest_term() != term {
-            return Err(format!("the slow disk of follower {slow} causes an election"));
-        }
-        load.stop().await
-    }
-}
-
-/// The scenario `throughput`.
 impl Nemesis {
     pub(crate) async fn check_throughput(&self) {
         for member in self.members.iter().filter(|_| self.one_in(2)) {

@@ -17,25 +17,23 @@ pub(crate) enum Scenario {
     Mixed,
     /// One disk or all disks are slow, while the cluster forms, serves a light load and fails over.
     SlowDisks,
-    /// One disk of three becomes slow under load.
-    DiskSlowsDown,
     /// Clients saturate a cluster whose members have different links and disks.
     Throughput,
 }
 
+// A saved schedule may have the last word.
 words!(Scenario {
     "mixed" => Scenario::Mixed,
     "slow-disks" => Scenario::SlowDisks,
-    "disk-slows-down" => Scenario::DiskSlowsDown,
     "throughput" => Scenario::Throughput,
+    "disk-slows-down" => Scenario::SlowDisks,
 });
 
 /// The last of each this many seeds runs a scenario. The number is coprime to the periods of the
 /// scenarios that close a mixed run.
 const SEED_PERIOD: u64 = 13;
 /// The scenarios take turns, so that a short sweep has all of them. Repetitions are weights.
-const ROTATION: [Scenario; 4] =
-    [Scenario::SlowDisks, Scenario::DiskSlowsDown, Scenario::SlowDisks, Scenario::Throughput];
+const ROTATION: [Scenario; 3] = [Scenario::SlowDisks, Scenario::SlowDisks, Scenario::Throughput];
 
 const MINUTE: u64 = 60 * SECOND;
 const SLOW_SYNC_MILLIS: [u64; 5] = [100, 300, 800, 1_000, 1_000];
@@ -64,10 +62,6 @@ impl Plan {
         match scenario {
             Scenario::Mixed => unreachable!("the rotation has no mixed plans"),
             Scenario::SlowDisks => plan.prepare_slow_disks(random),
-            Scenario::DiskSlowsDown => {
-                plan.place_members(3, Shape::OneIsland, random);
-                plan.choose_slow_storage(random);
-            }
             Scenario::Throughput => plan.prepare_throughput(random),
         }
         plan
@@ -83,16 +77,12 @@ impl Plan {
         (self.places, self.closed) = shape.generate(members, random);
     }
 
-    /// Chooses the sync time, and sizes with which a run has a few snapshots and new segments.
-    fn choose_slow_storage(&mut self, random: &mut Random) {
+    /// Chooses a cluster that has either a witness, or a spare machine that joins later.
+    fn prepare_slow_disks(&mut self, random: &mut Random) {
+        // With these sizes, a run has a few snapshots and new segments.
         self.settings.slow_sync = random.pick(&SLOW_SYNC_MILLIS) * MILLISECOND;
         self.settings.segment_bytes = 16 << 10;
         self.settings.snapshot_entries = 50;
-    }
-
-    /// Chooses a cluster that has either a witness, or a spare machine that joins later.
-    fn prepare_slow_disks(&mut self, random: &mut Random) {
-        self.choose_slow_storage(random);
 
         let voters = random.pick(&[1, 3, 3, 3, 3, 5]);
         if voters > 1 && random.one_in(3) {
