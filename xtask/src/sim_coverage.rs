@@ -47,8 +47,9 @@ const WRAPPER: &str = "#!/bin/sh\nexec \"$@\" -C instrument-coverage\n";
 /// The numbers of the lines of one file that have code, each with whether it was executed.
 type Lines = BTreeMap<usize, bool>;
 
-/// Runs `seeds` seeds of the node simulator, ten times as many of the core simulator and a tenth as
-/// many courier runs. Prints the coverage of each crate, and lists the missed lines in a file.
+/// Runs `seeds` seeds of the node simulator, ten times as many short runs and seeds of the core
+/// simulator, and a tenth as many courier runs. Prints the coverage of each crate, and lists the
+/// missed lines in a file.
 pub(super) fn measure(seeds: u64) -> Result<(), String> {
     let merge = find_tool("llvm-profdata");
     let export = find_tool("llvm-cov");
@@ -62,6 +63,7 @@ pub(super) fn measure(seeds: u64) -> Result<(), String> {
 
     for (name, arguments, seeds) in [
         ("node", &["sweep", "--world", "node", "--jobs", &jobs][..], seeds),
+        ("short", &["sweep", "--world", "short", "--jobs", &jobs], seeds * 10),
         ("core", &["sweep", "--world", "core", "--jobs", &jobs], seeds * 10),
         ("couriers", &["couriers"], seeds.div_ceil(10)),
     ] {
