@@ -4,6 +4,7 @@ use super::member_files::MemberFiles;
 use super::open::{OpenError, create_raft, durable_state, open_or_create};
 use crate::config::Config;
 use crate::config::environment::Environment;
+use crate::state::replica::database::is_checkpoint;
 use holm_raft_core::{Boot, EntryId, HardState, Index};
 use holm_wal::Wal;
 
@@ -15,6 +16,8 @@ pub struct Preview {
     pub hard_state: HardState,
     /// The last entry of the newest snapshot.
     pub snapshot: Option<EntryId>,
+    /// Whether that snapshot relies on the database for the state.
+    pub is_checkpoint: bool,
     /// The index up to which the member would apply its log without a leader.
     pub committed: Index,
     /// The time for which the member would refuse to vote.
@@ -38,6 +41,7 @@ impl Preview {
         Ok(Self {
             hard_state: durable_state(&storage)?.hard_state,
             snapshot: storage.snapshot.as_ref().map(|snapshot| snapshot.meta.last),
+            is_checkpoint: storage.snapshot.as_ref().is_some_and(|it| is_checkpoint(&it.data)),
             committed: raft.status_summary().committed,
             promise_millis: files.promise.longest_millis(),
             corrupt_files,

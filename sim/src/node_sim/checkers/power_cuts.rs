@@ -4,13 +4,18 @@
 //! Invariants of a copy whose disk no fault has damaged:
 //! - A start and a replay can read it, and find no corrupt file.
 //! - It keeps all of the member's [`Promises`].
+//! - Together with the member's database, it has the whole state.
 //! - It presents only committed entries as committed.
 
 use super::{log_time, restarts};
 use crate::common::schedule::Mode;
-use crate::node_sim::context::conditions::setting;
+use crate::node_sim::context::conditions::{setting, uses_databases};
 use crate::node_sim::context::findings::{Findings, count_event, may_be_corrupt, now, report};
+use crate::node_sim::context::state_faults::StateFaults;
 use crate::node_sim::context::{RunState, running};
+use crate::node_sim::schedule::StateFault;
+use crate::node_sim::world::database::{self, Contents, Files};
+use crate::node_sim::world::host::CLUSTER_NAME;
 use crate::node_sim::world::separate;
 use crate::node_sim::world::single_member::{WallClock, restore_env};
 use holm_raft_core::probe::{self, stated_promise};
@@ -18,6 +23,7 @@ use holm_raft_core::{Ballot, Body, EntryId, Index, MemberId, Message, StatusSumm
 use holm_runtime::storage::preview::Preview;
 use holm_runtime::storage::replay::RetainedLog;
 use holm_runtime::{Config, Environment, ReplayError, VerifyLog};
+use holm_state::durable::receipts::{Ledger, Owner};
 use holm_wal::SimDisk;
 use std::collections::BTreeMap;
 
@@ -98,7 +104,7 @@ pub(crate) fn record_damage(member: u64) {
 }
 
 /// Checks a member's disk before a call of `method`, if that is due.
-pub(crate) fn on_disk_call(config: &mut Config, disk: &SimDisk, method: &str) {
+pub(crate) fn on_disk_call(config: &mut Config, disk: &SimDisk, database: &Files, method: &str) {
     let member = config.node;
     let is_short = setting(|settings| settings.short);
     let period = if is_short { SHORT_RUN_CALLS_PER_CHECK } else { CALLS_PER_CHECK };
@@ -127,12 +133,17 @@ pub(crate) fn on_disk_call(config: &mut Config, disk: &SimDisk, method: &str) {
 
     count_event("disks checked for a power cut");
     let copy = disk.after_power_cut(calls);
-    if let Err(problem) = unobserved(|| check_copy(config, &copy, &promises)) {
+    if let Err(problem) = unobserved(|| check_copy(config, &copy, database, &promises)) {
         report!(NAME, "if member {member} lost its power now, {problem}");
     }
 }
 
-fn check_copy(config: &Config, copy: &SimDisk, promises: &Promises) -> Result<(), String> {
+fn check_copy(
+    config: &Config,
+    copy: &SimDisk,
+    database: &Files,
+    promises: &Promises,
+) -> Result<(), String> {
     // A replay comes first, because it must also read a directory that no start has recovered.
     let replayable = match RetainedLog::from_disk(&copy.attach()) {
         Ok(log) => *log.range().end(),
@@ -158,8 +169,44 @@ fn check_copy(config: &Config, copy: &SimDisk, promises: &Promises) -> Result<()
         return Err(format!("it would take the uncommitted entry {presented} for committed"));
     }
 
+    // During a load, a start ignores the database.
+    if uses_databases() && !database::has_file(copy, "database-loading") {
+        check_database(&start, database)?;
+    }
+
     promises.check_votes(&start)?;
     promises.check_entries(&start)
+}
+
+/// A power cut may leave any contents of the database since its last sync. The log must continue
+/// the oldest, and include the newest.
+fn check_database(start: &Preview, database: &Files) -> Result<(), String> {
+    let me = start.wal.identity().member;
+    let last_entry = |contents: Contents| {
+        let mut ledger = Ledger::new(Owner::new(CLUSTER_NAME, me));
+        let receipts = contents.receipts.values().cloned().collect();
+        ledger
+            .resume(receipts)
+            .map_err(|error| format!("its database would be refused: {error}"))?;
+        Ok::<_, String>(ledger.stored)
+    };
+
+    let was_lost = (me.node.0, StateFault::LoseDatabase);
+    if StateFaults::with(|faults| faults.causes.contains(&was_lost)) {
+        return Ok(());
+    }
+
+    let snapshot = start.snapshot.unwrap_or_default().index;
+    let oldest = last_entry(database.synced_contents())?.index;
+    if start.is_checkpoint && oldest < snapshot {
+        return Err(format!("its database would end at {oldest}, before its snapshot {snapshot}"));
+    }
+
+    let newest = last_entry(database.contents())?;
+    if newest.index > snapshot && start.wal.term(newest.index) != Some(newest.term) {
+        return Err(format!("its log would lack entry {newest}, which its database has"));
+    }
+    Ok(())
 }
 
 impl Promises {

@@ -115,6 +115,11 @@ impl Files {
         Arc::clone(&self.lock().written)
     }
 
+    /// Returns the oldest contents that a power cut may leave.
+    pub(crate) fn synced_contents(&self) -> Contents {
+        Arc::clone(&self.lock().synced)
+    }
+
     pub(crate) fn replace(&self, contents: Contents) {
         let mut stored = self.lock();
         stored.written = Arc::clone(&contents);

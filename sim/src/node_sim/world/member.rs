@@ -532,13 +532,11 @@ impl MemberState {
     fn attach_disk(&self) -> Arc<dyn Disk> {
         let node = self.node;
         let config = Mutex::new(self.config(Start::Join));
+        let database = self.database.clone();
         let disk = self.host.disk();
         disk_faults::with_delays(self.host.disk().attach_with(move |method, file| {
-            power_cuts::on_disk_call(
-                &mut config.lock().expect("it is not poisoned"),
-                &disk,
-                method,
-            );
+            let mut config = config.lock().expect("lock is not poisoned");
+            power_cuts::on_disk_call(&mut config, &disk, &database, method);
             calls::on_disk_call(node, &disk, method, file)
         }))
     }
