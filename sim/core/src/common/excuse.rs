@@ -103,6 +103,8 @@ excuses! {
         "Keep space free for one compressed copy on each member";
     LoadNeedsSpace: "docs/guide/databases.md",
         "member whose disk is full when it loads the copy stops";
+    NewLogNeedsSpace: "docs/internals/wal-format.md",
+        "A new or salvaged log does need space.";
     NoRecentDatabase: "docs/guide/guarantees.md",
         "if it reaches a peer whose database covers all entries that the member's log has \
          discarded";

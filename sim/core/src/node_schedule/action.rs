@@ -102,7 +102,8 @@ actions! {
     /// write `try` unless the member restarts meanwhile.
     Disk "fail-calls" FailCalls { member, lasting } [Scripted, NeverPersists]
     /// Lets each call of the disk fail, find no space or take `delay` longer, at these rates. Each
-    /// rate applies to a quarter of the kinds of calls, which the seed and the time choose.
+    /// rate applies to a quarter of the kinds of calls, which the seed and the time choose. The
+    /// fault may begin while the member is down, and outlasts the replacement of its disk.
     Disk "flaky-disk" FlakyDisk {
         member,
         errors as "errors" in Millionths,

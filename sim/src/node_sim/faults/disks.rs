@@ -19,15 +19,17 @@ const FAILING_KINDS_ONE_IN: u64 = 8;
 const FLAKY_KINDS_ONE_IN: u64 = 4;
 
 impl Nemesis {
-    /// Executes a fault of a disk, unless the member is down or has no disk.
+    /// Executes a fault of a disk, unless the member has no disk. Only `flaky-disk` may begin while
+    /// the member is down.
     pub(super) async fn inject_disk_fault(&self, planned: &Planned) {
         let Some(member) = self.target(planned) else { return };
-        if !member.is_up() || member.is_in_memory() {
+        let action = &planned.step.action;
+        let is_flaky = matches!(action, Action::FlakyDisk { .. });
+        if !(member.is_up() || is_flaky) || member.is_in_memory() {
             return;
         }
 
         planned.record_begin();
-        let action = &planned.step.action;
         if self.is_intermittent_stall(planned) {
             self.stall_repeatedly(planned, member).await;
             return planned.record_end();
@@ -43,7 +45,7 @@ impl Nemesis {
         }
 
         if fails_calls(action) {
-            if !has_hit && !matches!(action, Action::FlakyDisk { .. }) {
+            if !has_hit && !is_flaky {
                 planned.deviate(deviation::NOT_TRIGGERED);
             }
             sleep(DETECTION_TIME).await;

@@ -5,6 +5,7 @@
 //! [`disk_faults`] decide.
 
 use super::disk_faults::{self, Fate, SYNCS};
+use super::separate;
 use crate::common::random::Random;
 use crate::common::schedule::deviation;
 use crate::node_sim::context::RunState;
@@ -96,6 +97,10 @@ pub(super) fn on_disk_call(
 
 /// Lets the faults of a member's disk decide the result of a call.
 fn meet_fate(member: u64, disk: &SimDisk, method: &'static str, file: &str) -> io::Result<()> {
+    // The checks of a separate cluster allow for no fault.
+    if separate::is_separate(member) {
+        return Ok(());
+    }
     let Some(fate) = disk_faults::decide(member, method, file) else { return Ok(()) };
 
     // A member must outlast these on any file system. Only the device knows if they need space.

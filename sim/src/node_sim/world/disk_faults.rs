@@ -72,6 +72,10 @@ impl DiskFault {
         Self::Calls(Selection::Methods(methods), Frequency::Millionths(ALWAYS), fate)
     }
 
+    const fn is_flaky(&self) -> bool {
+        matches!(self, Self::Calls(Selection::Kinds { .. }, Frequency::Millionths(_), _))
+    }
+
     /// Begins the fault on a member's current disk.
     pub(crate) fn begin(self, member: u64) -> Begun {
         let is_scarcity = matches!(self, Self::Capacity(_) | Self::Calls(_, _, Fate::NoSpace));
@@ -151,11 +155,13 @@ pub(super) fn install(member: u64, device: SimDisk, random: Random) {
     Disks::with(|disks| disks.by_member.insert(member, disk));
 }
 
-/// Gives a member a new disk, which lacks the faults of the old one.
+/// Gives a member a new disk. It is as flaky as the old one, and lacks its other faults.
 pub(super) fn replace(member: u64, device: SimDisk) {
     with_disk(member, |disk| {
         disk.device = device;
-        disk.faults.retain(|_, active| matches!(active.fault, DiskFault::Procedure));
+        disk.faults.retain(|_, active| {
+            matches!(active.fault, DiskFault::Procedure) || active.fault.is_flaky()
+        });
     });
 }
 
@@ -193,9 +199,7 @@ pub(crate) fn has_procedure(member: u64) -> bool {
 
 /// Returns whether any call of the member's disk may fail or be late at random.
 pub(crate) fn is_flaky(member: u64) -> bool {
-    has(member, |fault| {
-        matches!(fault, DiskFault::Calls(Selection::Kinds { .. }, Frequency::Millionths(_), _))
-    })
+    has(member, DiskFault::is_flaky)
 }
 
 /// Returns whether any disk of the member has ever lacked space.

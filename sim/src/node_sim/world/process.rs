@@ -321,14 +321,18 @@ impl MemberState {
         let is_set = |flag: &AtomicBool| flag.load(Ordering::Relaxed);
 
         // Before a new database loads the cluster's copy, its own contents are saved.
+        let lacks_space = error.to_string().contains("no storage space");
         let is_load_refused = matches!(error, OpenError::State(_))
-            && error.to_string().contains("no storage space")
+            && lacks_space
             && self.database.contents().receipts.is_empty();
+        let is_new = self.incarnation.load(Ordering::Relaxed) == 0;
         let is_expected = self.is_rightly_refused(&error.to_string())
             || calls::has_failed(self.node)
             || is_set(&self.has_disk_errors)
             || is_set(&self.is_suspect)
-            || Excuse::LoadNeedsSpace.applies_if(is_load_refused);
+            || Excuse::LoadNeedsSpace.applies_if(is_load_refused)
+            || Excuse::NewLogNeedsSpace
+                .applies_if(is_new && lacks_space && disk_faults::is_flaky(self.node));
 
         if !is_expected && !error.to_string().contains(database::CRASH) {
             report!(NAME, "member {} can't be started: {error}", self.node);
