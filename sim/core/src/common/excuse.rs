@@ -103,6 +103,8 @@ excuses! {
         "Keep space free for one compressed copy on each member";
     LoadNeedsSpace: "docs/guide/databases.md",
         "member whose disk is full when it loads the copy stops";
+    FailedRemoval: "docs/guide/memory.md",
+        "A temporary file that the disk keeps refusing to remove may stay until the next start.";
     NewLogNeedsSpace: "docs/internals/wal-format.md",
         "A new or salvaged log does need space.";
     NoRecentDatabase: "docs/guide/guarantees.md",

@@ -6,6 +6,7 @@
 
 use super::disk_faults::{self, Fate, SYNCS};
 use super::separate;
+use crate::common::excuse::Excuse;
 use crate::common::random::Random;
 use crate::common::schedule::deviation;
 use crate::node_sim::context::RunState;
@@ -35,6 +36,8 @@ struct Calls {
     last_number: u64,
     /// The members whose current process has had a call fail, or is about to.
     failed: BTreeSet<u64>,
+    /// The files that a flaky disk has refused to remove in the member's current process.
+    unremovable: BTreeSet<(u64, String)>,
     /// The member that has reached the call at which it crashes.
     crashing: Option<u64>,
     crash_notifier: Rc<Notify>,
@@ -62,6 +65,8 @@ pub(crate) async fn next_crash() -> u64 {
 }
 
 pub(super) fn record_start(member: u64, disk: &SimDisk) {
+    Calls::with(|calls| calls.unremovable.retain(|(owner, _)| *owner != member));
+
     // A sync on a stopped disk does not consume its injected failure, so the next process gets it.
     let [failing_syncs, ..] = disk.pending_faults();
     if failing_syncs == 0 {
@@ -72,6 +77,12 @@ pub(super) fn record_start(member: u64, disk: &SimDisk) {
 /// Returns whether a call has failed or is about to in the member's process, which may then stop.
 pub(crate) fn has_failed(member: u64) -> bool {
     Calls::with(|calls| calls.failed.contains(&member))
+}
+
+/// Returns whether a file may remain, because the member's flaky disk has refused to remove it.
+pub(crate) fn is_unremovable(member: u64, name: &str) -> bool {
+    let file = (member, name.to_owned());
+    Excuse::FailedRemoval.applies_if(Calls::with(|calls| calls.unremovable.contains(&file)))
 }
 
 /// Decides the result of a member's call of its disk.
@@ -112,6 +123,10 @@ fn meet_fate(member: u64, disk: &SimDisk, method: &'static str, file: &str) -> i
     trace_note(|| format!("a call of {method}({file}) fails on member {member}"));
     record_fault();
     Calls::with(|calls| calls.failed.insert(member));
+    if method == "remove" && disk_faults::is_flaky(member) {
+        Calls::with(|calls| calls.unremovable.insert((member, file.to_owned())));
+    }
+
     if fate == Fate::NoSpace {
         return Err(io::ErrorKind::StorageFull.into());
     }

@@ -5,6 +5,7 @@ use super::any_node::{AnyNode, with_node};
 use super::calls;
 use super::database::Files;
 use super::disk_faults;
+use super::files::is_temporary;
 use super::host::{DiskLatency, Host, HostState, ProcessFault, base_config};
 use super::network::{Net, proxy};
 use super::process::{Invitation, serve};
@@ -301,6 +302,14 @@ impl Member {
 
     pub(crate) fn file_names(&self) -> Vec<String> {
         self.disk().attach().list().expect("a new handle works")
+    }
+
+    /// Like [`file_names`](Self::file_names), without the temporary files that the disk has refused
+    /// to remove.
+    pub(crate) fn kept_file_names(&self) -> Vec<String> {
+        let mut names = self.file_names();
+        names.retain(|name| !(is_temporary(name) && calls::is_unremovable(self.node, name)));
+        names
     }
 
     pub(crate) fn used_bytes(&self) -> u64 {

@@ -141,7 +141,7 @@ impl Discrepancies {
     }
 
     fn compare_files(&mut self, member: &Member, status: &Status) {
-        let names = member.file_names();
+        let names = member.kept_file_names();
         for name in &names {
             let is_foreign =
                 if is_witness(self.member) { belongs_to_state(name) } else { name == "witness" };

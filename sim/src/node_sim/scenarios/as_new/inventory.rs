@@ -85,7 +85,7 @@ pub(super) fn find_leftover(member: &Member) -> Option<String> {
         return Some(format!("member {id} reports an active witness"));
     }
 
-    let name = member.file_names().into_iter().find(|name| is_temporary(name))?;
+    let name = member.kept_file_names().into_iter().find(|name| is_temporary(name))?;
     Some(format!("member {id} has the file `{name}`"))
 }
 
@@ -112,7 +112,7 @@ fn count_files(member: &Member) -> BTreeMap<String, usize> {
     let is_word = |part: &&str| !part.contains(|character: char| character.is_ascii_digit());
 
     // After an interrupted save, `NAME.new` is the newer copy of a record, and a restart keeps it.
-    let files = member.file_names();
+    let files = member.kept_file_names();
     let names = files.iter().map(|name| match name.split_once('.') {
         Some((record, "new")) => record,
         _ => name,
