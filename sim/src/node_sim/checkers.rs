@@ -10,7 +10,6 @@ pub(crate) mod hold_time;
 pub(crate) mod initial_version;
 pub(crate) mod log_time;
 pub(crate) mod outcomes;
-pub(crate) mod power_cuts;
 pub(crate) mod protocol;
 pub(crate) mod reachability;
 pub(crate) mod relay_sessions;

@@ -14,6 +14,7 @@ pub(crate) mod member;
 pub(crate) mod network;
 pub(crate) mod older_builds;
 pub(crate) mod origin;
+pub(crate) mod power_cuts;
 pub(crate) mod process;
 pub(crate) mod receiver;
 pub(crate) mod register;

@@ -34,7 +34,7 @@ pub(crate) fn sample(member: u64, status: Option<&Status>) {
 }
 
 /// Returns the index with which this incarnation must restart.
-pub(super) fn promised(incarnation: u64) -> u64 {
+pub(crate) fn promised(incarnation: u64) -> u64 {
     Applied::with(|applied| applied.promised.get(&incarnation).copied()).unwrap_or(0)
 }
 

@@ -5,7 +5,7 @@ use super::{Nemesis, Planned};
 use crate::common::schedule::deviation;
 use crate::node_sim::context::findings::count_event;
 use crate::node_sim::schedule::Action;
-use crate::node_sim::world::disk_faults::{DiskFault, Fate, Frequency, READS, SYNCS, Selection};
+use crate::node_sim::world::disk_faults::{DiskFault, Effect, Frequency, READS, SYNCS, Selection};
 use crate::node_sim::world::host::ProcessFault;
 use crate::node_sim::world::member::Member;
 use std::ops::RangeInclusive;
@@ -14,7 +14,7 @@ use tokio::time::sleep;
 
 /// The time within which a member reacts to a failed call.
 pub(super) const DETECTION_TIME: Duration = Duration::from_millis(300);
-/// The shares of the kinds of calls that `fail-calls` and each fate of `flaky-disk` may hit.
+/// The shares of the kinds of calls that `fail-calls` and each effect of `flaky-disk` may hit.
 const FAILING_KINDS_ONE_IN: u64 = 8;
 const FLAKY_KINDS_ONE_IN: u64 = 4;
 
@@ -60,12 +60,12 @@ impl Nemesis {
     fn disk_faults_of(&self, planned: &Planned, member: &Member) -> Vec<DiskFault> {
         let seed = self.plan.settings.seed ^ planned.time;
         let fail_once =
-            |methods| DiskFault::Calls(Selection::Methods(methods), Frequency::Once, Fate::Error);
+            |methods| DiskFault::Calls(Selection::Methods(methods), Frequency::Once, Effect::Error);
 
         match planned.step.action {
             Action::Stall { .. } => vec![DiskFault::Stall],
             Action::SlowDisk { micros, .. } => {
-                vec![DiskFault::always(SYNCS, Fate::Delay(Duration::from_micros(micros)))]
+                vec![DiskFault::always(SYNCS, Effect::Delay(Duration::from_micros(micros)))]
             }
 
             Action::FillDisk { .. } if planned.time.is_multiple_of(2) => {
@@ -83,18 +83,18 @@ impl Nemesis {
             }
             Action::FailCalls { .. } => {
                 let kinds = Selection::Kinds { seed, one_in: FAILING_KINDS_ONE_IN };
-                vec![DiskFault::Calls(kinds, Frequency::OncePerKind, Fate::Error)]
+                vec![DiskFault::Calls(kinds, Frequency::OncePerKind, Effect::Error)]
             }
 
             Action::FlakyDisk { errors, no_space, delays, micros, .. } => {
-                let delay = Fate::Delay(Duration::from_micros(micros));
-                let rates = [(errors, Fate::Error), (no_space, Fate::NoSpace), (delays, delay)];
+                let delay = Effect::Delay(Duration::from_micros(micros));
+                let rates = [(errors, Effect::Error), (no_space, Effect::NoSpace), (delays, delay)];
 
                 let mut faults = Vec::new();
-                for (seed, (rate, fate)) in (seed / 2..).zip(rates) {
+                for (seed, (rate, effect)) in (seed / 2..).zip(rates) {
                     let kinds = Selection::Kinds { seed, one_in: FLAKY_KINDS_ONE_IN };
                     if rate > 0 {
-                        faults.push(DiskFault::Calls(kinds, Frequency::Millionths(rate), fate));
+                        faults.push(DiskFault::Calls(kinds, Frequency::Millionths(rate), effect));
                     }
                 }
                 faults

@@ -1,7 +1,7 @@
 //! Routes the members' [`Probe`]s to the checkers, the coverage counters and the trace.
 
 use crate::node_sim::checkers::{
-    blocking, committed_log, features, hold_time, initial_version, log_time, power_cuts, protocol,
+    blocking, committed_log, features, hold_time, initial_version, log_time, protocol,
     relay_sessions, system_model, witness,
 };
 use crate::node_sim::context::activity::{self, Activity};
@@ -11,7 +11,7 @@ use crate::node_sim::context::findings::count_event;
 use crate::node_sim::context::running::current_member;
 use crate::node_sim::context::{cluster, configurations};
 use crate::node_sim::workloads::{rewinds, store};
-use crate::node_sim::world::separate;
+use crate::node_sim::world::{power_cuts, separate};
 use holm_raft_core::probe::{Periodic, Probe};
 use holm_raft_core::{Body, Configuration, Entry, Index, Input};
 

@@ -77,7 +77,7 @@ mod during_run {
     pub(crate) const DISK_JOBS: u64 = 2;
     pub(crate) const ENTROPY: u64 = 3;
     pub(crate) const DISK_SIZE: u64 = 4;
-    pub(crate) const DISK_FATES: u64 = 5;
+    pub(crate) const DISK_EFFECTS: u64 = 5;
 
     // These streams have a seed other than the run's.
     pub(crate) const CLAIM_HOLDER: u64 = 1;

@@ -4,7 +4,7 @@
 //! The setting `call_fault` hits the call with a given number. Otherwise, the member's
 //! [`disk_faults`] decide.
 
-use super::disk_faults::{self, Fate, SYNCS};
+use super::disk_faults::{self, Effect, SYNCS};
 use super::separate;
 use crate::common::excuse::Excuse;
 use crate::common::random::Random;
@@ -93,7 +93,7 @@ pub(super) fn on_disk_call(
     file: &str,
 ) -> io::Result<()> {
     let Some(fault) = number_member_call(member, method, file) else {
-        return meet_fate(member, disk, method, file);
+        return apply_effect(member, disk, method, file);
     };
 
     Calls::with(|calls| {
@@ -107,15 +107,15 @@ pub(super) fn on_disk_call(
 }
 
 /// Lets the faults of a member's disk decide the result of a call.
-fn meet_fate(member: u64, disk: &SimDisk, method: &'static str, file: &str) -> io::Result<()> {
+fn apply_effect(member: u64, disk: &SimDisk, method: &'static str, file: &str) -> io::Result<()> {
     // The checks of a separate cluster allow for no fault.
     if separate::is_separate(member) {
         return Ok(());
     }
-    let Some(fate) = disk_faults::decide(member, method, file) else { return Ok(()) };
+    let Some(effect) = disk_faults::decide(member, method, file) else { return Ok(()) };
 
     // A member must outlast these on any file system. Only the device knows if they need space.
-    if fate == Fate::NoSpace && ["create", "sync"].contains(&method) {
+    if effect == Effect::NoSpace && ["create", "sync"].contains(&method) {
         disk.lack_space_once();
         return Ok(());
     }
@@ -127,7 +127,7 @@ fn meet_fate(member: u64, disk: &SimDisk, method: &'static str, file: &str) -> i
         Calls::with(|calls| calls.unremovable.insert((member, file.to_owned())));
     }
 
-    if fate == Fate::NoSpace {
+    if effect == Effect::NoSpace {
         return Err(io::ErrorKind::StorageFull.into());
     }
     inject(CallFault::Error, disk, method)

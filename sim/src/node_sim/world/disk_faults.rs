@@ -1,5 +1,5 @@
 //! The faults of the members' disks. Any number of them may overlap, and together they decide the
-//! [`Fate`] of each call.
+//! [`Effect`] on each call.
 //!
 //! A simulated disk runs a job in an instant. The delays of the job's calls add up, and postpone
 //! its completion.
@@ -26,8 +26,8 @@ pub(crate) enum DiskFault {
     Stall,
     /// The files may have this many bytes in total.
     Capacity(u64),
-    /// Some calls have this fate.
-    Calls(Selection, Frequency, Fate),
+    /// Some calls have this effect.
+    Calls(Selection, Frequency, Effect),
     /// A step crashes the member or destroys its data, and restarts the member by its own rules.
     /// Such a step waits for, or yields to, another one.
     Procedure,
@@ -38,7 +38,7 @@ pub(crate) enum DiskFault {
 
 /// What happens to a call, unless it simply succeeds.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Fate {
+pub(crate) enum Effect {
     Error,
     NoSpace,
     Delay(Duration),
@@ -66,10 +66,10 @@ pub(crate) enum Frequency {
 
 impl DiskFault {
     /// On a copy-on-write file system, a full disk has no space for a sync either.
-    pub(crate) const FULL_SYNCS: Self = Self::always(&["sync"], Fate::NoSpace);
+    pub(crate) const FULL_SYNCS: Self = Self::always(&["sync"], Effect::NoSpace);
 
-    pub(crate) const fn always(methods: &'static [&'static str], fate: Fate) -> Self {
-        Self::Calls(Selection::Methods(methods), Frequency::Millionths(ALWAYS), fate)
+    pub(crate) const fn always(methods: &'static [&'static str], effect: Effect) -> Self {
+        Self::Calls(Selection::Methods(methods), Frequency::Millionths(ALWAYS), effect)
     }
 
     const fn is_flaky(&self) -> bool {
@@ -78,12 +78,12 @@ impl DiskFault {
 
     /// Begins the fault on a member's current disk.
     pub(crate) fn begin(self, member: u64) -> Begun {
-        let is_scarcity = matches!(self, Self::Capacity(_) | Self::Calls(_, _, Fate::NoSpace));
+        let is_scarcity = matches!(self, Self::Capacity(_) | Self::Calls(_, _, Effect::NoSpace));
         if is_scarcity {
             // The checkers allow for the effects of a full disk.
             count_action("fill-disk");
         }
-        if matches!(self, Self::Calls(_, _, Fate::Delay(_))) {
+        if matches!(self, Self::Calls(_, _, Effect::Delay(_))) {
             Disturbances::of_run().record_fault();
         }
 
@@ -147,7 +147,7 @@ fn has(member: u64, test: impl Fn(&DiskFault) -> bool) -> bool {
     with_disk(member, |disk| disk.faults.values().any(|active| test(&active.fault)))
 }
 
-/// Registers the first disk of a member. `random` decides the fates of its calls.
+/// Registers the first disk of a member. `random` decides the effects of its calls.
 pub(super) fn install(member: u64, device: SimDisk, random: Random) {
     let faults = BTreeMap::new();
     let sync_time = Duration::ZERO;
@@ -217,27 +217,27 @@ pub(crate) fn set_sync_time(member: u64, time: Duration) {
 /// Returns the time that every sync adds to a disk job of this member.
 pub(crate) fn sync_time(member: u64) -> Duration {
     let delay = |active: &Active| match active.fault {
-        DiskFault::Calls(Selection::Methods(SYNCS), _, Fate::Delay(time)) => time,
+        DiskFault::Calls(Selection::Methods(SYNCS), _, Effect::Delay(time)) => time,
         _ => Duration::ZERO,
     };
     with_disk(member, |disk| disk.sync_time + disk.faults.values().map(delay).sum::<Duration>())
 }
 
-/// Decides the fate of a call of a member's disk. Returns its failure, and records its delays.
-pub(super) fn decide(member: u64, method: &'static str, file: &str) -> Option<Fate> {
-    let (fates, mut delay) = with_disk(member, |disk| {
+/// Decides the effect of a call of a member's disk. Returns its failure, and records its delays.
+pub(super) fn decide(member: u64, method: &'static str, file: &str) -> Option<Effect> {
+    let (effects, mut delay) = with_disk(member, |disk| {
         let delay = if SYNCS.contains(&method) { disk.sync_time } else { Duration::ZERO };
-        (disk.draw_fates(method, file, |_| true), delay)
+        (disk.draw_effects(method, file, |_| true), delay)
     });
-    if fates.len() > 1 {
+    if effects.len() > 1 {
         count_event("disk calls with several faults");
     }
 
     let mut failure = None;
-    for fate in fates {
-        match fate {
-            Fate::Delay(time) => delay += time,
-            Fate::Error | Fate::NoSpace => failure = failure.or(Some(fate)),
+    for effect in effects {
+        match effect {
+            Effect::Delay(time) => delay += time,
+            Effect::Error | Effect::NoSpace => failure = failure.or(Some(effect)),
         }
     }
 
@@ -253,28 +253,28 @@ pub(super) fn fails_network_call(member: u64, method: &'static str) -> bool {
     Disks::with(|disks| {
         // The services of `check_node` share the network, but have no entry here.
         let disk = disks.by_member.get_mut(&member);
-        disk.is_some_and(|disk| !disk.draw_fates(method, "", applies).is_empty())
+        disk.is_some_and(|disk| !disk.draw_effects(method, "", applies).is_empty())
     })
 }
 
 impl MemberDisk {
-    /// Returns the fates of the faults that hit a call, among those whose frequency `applies`.
-    fn draw_fates(
+    /// Returns the effects of the faults that hit a call, among those whose frequency `applies`.
+    fn draw_effects(
         &mut self,
         method: &str,
         file: &str,
         applies: fn(Frequency) -> bool,
-    ) -> Vec<Fate> {
-        let mut fates = Vec::new();
+    ) -> Vec<Effect> {
+        let mut effects = Vec::new();
         if self.faults.is_empty() {
-            return fates;
+            return effects;
         }
 
         let kind = NumberedCall { number: 0, caller: "", method, file }.kind();
         let hides_loss = self.faults.values().any(|it| matches!(it.fault, DiskFault::HiddenLoss));
         for Active { fault, hits } in self.faults.values_mut() {
-            let DiskFault::Calls(selection, frequency, fate) = *fault else { continue };
-            let is_withheld = hides_loss && !matches!(fate, Fate::Delay(_));
+            let DiskFault::Calls(selection, frequency, effect) = *fault else { continue };
+            let is_withheld = hides_loss && !matches!(effect, Effect::Delay(_));
             if is_withheld || !applies(frequency) || !selection.includes(method, &kind) {
                 continue;
             }
@@ -286,10 +286,10 @@ impl MemberDisk {
             };
             if is_hit {
                 hits.insert(kind.clone());
-                fates.push(fate);
+                effects.push(effect);
             }
         }
-        fates
+        effects
     }
 }
 

@@ -8,13 +8,14 @@ use super::disk_faults;
 use super::files::is_temporary;
 use super::host::{DiskLatency, Host, HostState, ProcessFault, base_config};
 use super::network::{Net, proxy};
+use super::power_cuts;
 use super::process::{Invitation, serve};
 use super::register::Register;
 use crate::common::random::Random;
 use crate::common::schedule::Mode;
 use crate::common::schedule::cluster::SECTOR_BYTES;
 use crate::node_sim::checkers::log_time;
-use crate::node_sim::checkers::{confirmations, initial_version, power_cuts};
+use crate::node_sim::checkers::{confirmations, initial_version};
 use crate::node_sim::context::cluster::record_down;
 use crate::node_sim::context::conditions::{
     is_witness, store_bytes_max, upgrades_automatically, uses_store,
@@ -157,8 +158,9 @@ impl Member {
             is_left_alone: AtomicBool::new(false),
         });
 
-        let fates = Random::new(settings.seed, streams::PER_MACHINE * node + streams::DISK_FATES);
-        disk_faults::install(node, state.sized_disk(), fates);
+        let effects =
+            Random::new(settings.seed, streams::PER_MACHINE * node + streams::DISK_EFFECTS);
+        disk_faults::install(node, state.sized_disk(), effects);
 
         let task_state = Arc::clone(&state);
         let main = move || serve(Arc::clone(&task_state));

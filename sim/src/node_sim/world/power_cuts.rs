@@ -7,17 +7,17 @@
 //! - Together with the member's database, it has the whole state.
 //! - It presents only committed entries as committed.
 
-use super::{log_time, restarts};
+use super::database::{self, Contents, Files};
+use super::host::CLUSTER_NAME;
+use super::separate;
+use super::single_member::{WallClock, restore_env};
 use crate::common::schedule::Mode;
+use crate::node_sim::checkers::{log_time, restarts};
 use crate::node_sim::context::conditions::{setting, uses_databases};
 use crate::node_sim::context::findings::{Findings, count_event, may_be_corrupt, now, report};
 use crate::node_sim::context::state_faults::StateFaults;
 use crate::node_sim::context::{RunState, running};
 use crate::node_sim::schedule::StateFault;
-use crate::node_sim::world::database::{self, Contents, Files};
-use crate::node_sim::world::host::CLUSTER_NAME;
-use crate::node_sim::world::separate;
-use crate::node_sim::world::single_member::{WallClock, restore_env};
 use holm_raft_core::probe::{self, stated_promise};
 use holm_raft_core::{Ballot, Body, EntryId, Index, MemberId, Message, StatusSummary, Term, limit};
 use holm_runtime::storage::preview::Preview;
