@@ -117,6 +117,7 @@ pub(crate) async fn monitor(plan: Arc<Plan>, net: Net, members: Rc<Vec<Member>>)
 fn sample_applied(member: &Member) {
     let is_covered = !member.host.is_faulty()
         && !is_flaky(member.node)
+        && !member.has_drifting_clock()
         && !is_witness(member.node)
         && sync_time(member.node) <= Duration::from_secs(1);
     let channel = member.host.state.handle().filter(|_| is_covered).map(|node| node.status());

@@ -11,6 +11,7 @@ use super::network::{Net, proxy};
 use super::power_cuts;
 use super::process::{Invitation, serve};
 use super::register::Register;
+use crate::common::excuse::Excuse;
 use crate::common::random::Random;
 use crate::common::schedule::Mode;
 use crate::common::schedule::cluster::SECTOR_BYTES;
@@ -316,6 +317,11 @@ impl Member {
 
     pub(crate) fn used_bytes(&self) -> u64 {
         self.disk().attach().used_bytes().expect("a new handle works")
+    }
+
+    /// Returns whether the member's clock may be too slow for the documented intervals of its work.
+    pub(super) fn has_drifting_clock(&self) -> bool {
+        Excuse::ClockDrift.applies_if(self.state.plan().settings.mode == Mode::BeyondDrift)
     }
 
     /// Returns whether no fault controls when the member's process stops and starts.

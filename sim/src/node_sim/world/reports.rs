@@ -92,7 +92,9 @@ fn find_discrepancies(member: &Member) -> Vec<String> {
     // A member learns of its files and its space through disk jobs.
     let is_late = member.disk().is_stalled() || !sync_time(member.node).is_zero();
     if !member.is_in_memory() && !is_late && !is_flaky(member.node) {
-        found.compare_space(member, &report);
+        if !member.has_drifting_clock() {
+            found.compare_space(member, &report);
+        }
         found.compare_files(member, &report.status);
     }
     found.texts
