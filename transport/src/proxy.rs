@@ -310,7 +310,8 @@ impl ProxiedNetwork {
                 TunnelError::HttpStatus(403 | 405) | TunnelError::SocksReply(SOCKS_NOT_ALLOWED) => {
                     io::Error::other(Blocked { text, is_refusal: true })
                 }
-                TunnelError::HttpStatus(500..=599) | TunnelError::SocksReply(_) => {
+                // The gateway errors of RFC 9110, and the unreachable targets of RFC 1928.
+                TunnelError::HttpStatus(502..=504) | TunnelError::SocksReply(1 | 3..=6) => {
                     io::Error::other(text)
                 }
                 _ => io::Error::other(Blocked { text, is_refusal: false }),

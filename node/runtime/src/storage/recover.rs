@@ -171,10 +171,10 @@ pub enum RecoverError {
         /// The id of the member that has not responded.
         node: u64,
     },
-    /// The proxy is unreachable, or refuses this member. A quorum may run behind it.
+    /// The proxy is unreachable or silent, or refuses this member. A quorum may run behind it.
     #[error(
-        "member {node} may still run, but {problem}; repair the proxy or, if the members behind it \
-         are lost, recover without one"
+        "member {node} may still run, but {problem}; repair the proxy or, if that member is lost, \
+         add its host to no_proxy"
     )]
     #[non_exhaustive]
     Proxy {

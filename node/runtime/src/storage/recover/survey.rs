@@ -101,24 +101,27 @@ pub(super) async fn reach_members(
         let missing = configuration.voters().filter(|voter| !reached.contains_key(&voter.id));
         let missing: Vec<_> = missing.map(|voter| voter.id.node).collect();
         let peers = peers.iter().filter(|peer| missing.contains(&peer.node));
-
-        // A working proxy may take long to give up on a lost member.
-        tokio::time::timeout(timeout, check_proxy(env, peers.collect())).await.unwrap_or(Ok(()))?;
+        check_proxy(env, peers.collect(), timeout).await?;
     }
     Ok(reached)
 }
 
-/// Fails if the proxy keeps this member from dialing one of `peers`, which would then seem lost.
-async fn check_proxy(env: &Environment, peers: Vec<&Peer>) -> Result<(), RecoverError> {
-    for peer in peers {
-        if let Some(address) = &peer.address
-            && peer.dial == Dial::Dial
-            && env.network.proxy_for(address).is_some()
-            && let Err(error) = env.network.dial(address).await
-            && Proxy::has_blocked(&error)
-        {
-            return Err(RecoverError::Proxy { node: peer.node.0, problem: error.to_string() });
-        }
+/// Fails unless the proxy reports that it can't reach `peers`. They would otherwise only seem lost.
+async fn check_proxy(
+    env: &Environment,
+    peers: Vec<&Peer>,
+    timeout: Duration,
+) -> Result<(), RecoverError> {
+    for peer in peers.into_iter().filter(|peer| peer.dial == Dial::Dial) {
+        let Some(address) = &peer.address else { continue };
+        let Some(proxy) = env.network.proxy_for(address) else { continue };
+
+        let problem = match tokio::time::timeout(timeout, env.network.dial(address)).await {
+            Err(_) => format!("the proxy {proxy} has not responded within {timeout:?}"),
+            Ok(Err(error)) if Proxy::has_blocked(&error) => error.to_string(),
+            Ok(_) => continue,
+        };
+        return Err(RecoverError::Proxy { node: peer.node.0, problem });
     }
     Ok(())
 }

@@ -58,12 +58,16 @@ async fn recovery_is_refused_unless_proxy_has_tried_the_voter() {
     assert!(matches!(without_proxy, Err(RecoverError::Proxy { node: 2, .. })), "{without_proxy:?}");
 
     let mut proxy = cluster.network.attach(PROXY_HOST).listen(PROXY).await.unwrap();
-    for (status, is_refused) in [(407, true), (403, true), (503, false)] {
+    for (status, is_refused) in
+        [("407", true), ("403", true), ("501", true), ("", true), ("503", false)]
+    {
         let respond = async {
             let mut streams = Vec::new();
             while let Ok(mut stream) = proxy.accept().await {
                 let response = format!("HTTP/1.1 {status} No\r\n\r\n");
-                _ = stream.writer.write_all(response.as_bytes()).await;
+                if !status.is_empty() {
+                    _ = stream.writer.write_all(response.as_bytes()).await;
+                }
                 streams.push(stream);
             }
         };
