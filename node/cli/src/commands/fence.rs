@@ -35,9 +35,9 @@ impl Fence {
     }
 
     fn from_variables(variable: impl Fn(&str) -> String) -> Self {
-        // If the token is missing, the member refuses the write.
+        // A script may use one of the names for a purpose of its own.
         let lock = Lock { name: variable(NAME_VARIABLE), token: variable(TOKEN_VARIABLE) };
-        Self { lock: (!lock.name.is_empty()).then_some(lock) }
+        Self { lock: (!lock.name.is_empty() && !lock.token.is_empty()).then_some(lock) }
     }
 
     /// Sends a write that depends on the lock. Converts an error status into a failure.
@@ -104,6 +104,12 @@ mod tests {
         for (lock, expected) in [("a&b", "/v1/kv/k?claim=a%26b&token=7"), ("", "/v1/kv/k")] {
             assert_eq!(fence_for(lock).apply(ClientRequest::put("k", "", None)).path, expected);
         }
+    }
+
+    #[test]
+    fn name_without_token_is_no_lock() {
+        let variable = |name: &str| if name == NAME_VARIABLE { "job" } else { "" }.to_owned();
+        assert!(Fence::from_variables(variable).lock.is_none());
     }
 
     #[test]
