@@ -82,6 +82,12 @@ impl Cluster<'_> {
         self.reports[&self.latest.node].incarnations.get(&status.node) == Some(&status.incarnation)
     }
 
+    /// Returns whether a leader lists the member with this `status` under another incarnation.
+    pub(super) fn lists_other_storage(&self, status: &Status) -> bool {
+        let listed = self.reports[&self.latest.node].incarnations.get(&status.node);
+        self.latest.leader.is_some() && listed.is_some_and(|listed| *listed != status.incarnation)
+    }
+
     /// Returns whether a recovery has left the member `id` out, until it is readmitted.
     pub(super) fn awaits_readmission(&self, id: u64) -> bool {
         let epoch = recovered_epoch(self.latest).and_then(|hex| u64::from_str_radix(hex, 16).ok());

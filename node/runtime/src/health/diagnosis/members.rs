@@ -195,6 +195,12 @@ impl Cluster<'_> {
                 "has empty storage, and does not vote".into(),
                 self.empty_storage_hint(id),
             ),
+            // A leader has crashed before the member's readmission was committed.
+            _ if !self.follows_leader(status) && self.lists_other_storage(status) => (
+                ProblemCode::EmptyStorage,
+                "has new storage, and does not vote".into(),
+                self.empty_storage_hint(id),
+            ),
             _ if latest.leader.is_some() && !self.follows_leader(status) => (
                 ProblemCode::NotFollowing,
                 "does not follow the leader".into(),

@@ -378,3 +378,17 @@ fn reported_causes_override_the_wording() {
 
     survey("a proxy has lost data that it acknowledged", json!([])).assert("healthy", &[]);
 }
+
+#[test]
+fn member_whose_readmission_was_lost_needs_another() {
+    let listing = |incarnation| {
+        let survey = Case::healthy().report(3, |own| {
+            lose_leader(&mut own.status);
+            own.status.incarnation = IncarnationNumber(7);
+        });
+        survey.report(1, |own| own.incarnations = [(3, IncarnationNumber(incarnation))].into())
+    };
+
+    assert!(listing(6).problems().contains("run `holm members replace 3`"));
+    assert!(listing(7).problems().contains("member 3 does not follow the leader"));
+}
