@@ -41,6 +41,8 @@ pub(crate) fn has_cause(member: u64, problem: &StateProblem) -> bool {
     let had = |fault| StateFaults::with(|faults| faults.causes.contains(&(member, fault)));
     let disk_faults = [
         "fill-disk",
+        "limit-disk",
+        "flaky-disk",
         "fail-calls",
         "fail-read",
         "fail-sync",

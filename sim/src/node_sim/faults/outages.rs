@@ -12,11 +12,11 @@ use crate::common::schedule::deviation;
 use crate::node_sim::checkers::protocol;
 use crate::node_sim::checkers::reachability::Route;
 use crate::node_sim::context::conditions::{is_witness, uses_databases};
-use crate::node_sim::context::findings::{action_count, count_event, has_violation, now, report};
+use crate::node_sim::context::findings::{count_event, has_violation, now, report};
 use crate::node_sim::context::{cluster, configurations, wait_until};
 use crate::node_sim::schedule::Class;
 use crate::node_sim::world::any_node::with_node;
-use crate::node_sim::world::disk_faults::has_fault;
+use crate::node_sim::world::disk_faults::{has_fault, was_full};
 use crate::node_sim::world::member::{Member, configured};
 use holm_runtime::Role;
 use holm_runtime::handle::NodeInternals;
@@ -212,8 +212,8 @@ impl Nemesis {
         began_at: u64,
     ) -> NoProgress {
         // A leader needs disk space to save its database for a follower.
-        let is_leader_full = action_count("fill-disk") > 0
-            && self.leader().is_some_and(|leader| has_fault(leader.node));
+        let is_leader_full =
+            self.leader().is_some_and(|leader| was_full(leader.node) && has_fault(leader.node));
         if uses_databases()
             && is_leader_full
             && !self.has_healthy_successor()

@@ -121,6 +121,7 @@ impl Nemesis {
         }
 
         trace_note(|| format!("the disk of member {member} is full"));
+        count_action("fill-disk");
         Faults::begin(DiskFault::Capacity(0), member);
         Faults::begin(DiskFault::FULL_SYNCS, member);
         DiskState::Full

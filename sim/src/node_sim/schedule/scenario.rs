@@ -33,7 +33,8 @@ words!(Scenario {
 /// scenarios that close a mixed run.
 const SEED_PERIOD: u64 = 13;
 /// The scenarios take turns, so that a short sweep has all of them. Repetitions are weights.
-const ROTATION: [Scenario; 3] = [Scenario::SlowDisks, Scenario::SlowDisks, Scenario::Throughput];
+const ROTATION: [Scenario; 4] =
+    [Scenario::SlowDisks, Scenario::SlowDisks, Scenario::SlowDisks, Scenario::Throughput];
 
 const MINUTE: u64 = 60 * SECOND;
 const SLOW_SYNC_MILLIS: [u64; 5] = [100, 300, 800, 1_000, 1_000];

@@ -80,7 +80,7 @@ settings! {
     /// The maximum duration of a disk job.
     disk_high: u64 = 3_000, Micros in 0..=10_000_000;
     /// What the run consists of. Any value but `mixed` runs a single scenario that measures how the
-    /// cluster degrades, and accepts no `at` lines.
+    /// cluster degrades, and accepts no `at` lines. `disk-slows-down` is read as `slow-disks`.
     scenario: Scenario = Scenario::Mixed;
     /// Whether the run ends after the recovery, and its lowered limits have their smallest values.
     short: bool = false;

@@ -18,11 +18,12 @@ use crate::node_sim::context::conditions::{is_witness, setting};
 use crate::node_sim::context::disturbances::{Disturbances, EXPECTED_ERRORS};
 use crate::node_sim::context::findings::deviate;
 use crate::node_sim::context::findings::{
-    action_count, count_event, ensure, event_count, has_violation, now, report, trace_event,
+    count_event, ensure, event_count, has_violation, now, report, trace_event,
 };
 use crate::node_sim::context::{cluster, configurations, limits, state_faults};
 use crate::node_sim::schedule::call::Call;
 use crate::node_sim::schedule::{Action, Plan, streams};
+use crate::node_sim::world::disk_faults::was_any_full;
 use crate::node_sim::world::member::Member;
 use crate::node_sim::world::register::{Change, Command, Register};
 use crate::trace::TraceEvent as Line;
@@ -608,7 +609,7 @@ pub(crate) fn check_error_in(disturbances: &Disturbances, client: u64, member: u
         }
         // The error may precede the end of the process.
         Error::Stopped { .. } => return disturbances.expect_stop(member),
-        Error::DiskFull => Excuse::DiskFull.applies_if(action_count("fill-disk") > 0),
+        Error::DiskFull => Excuse::DiskFull.applies_if(was_any_full()),
         Error::Busy { limit } | Error::KeysFull { limit } | Error::SessionsFull { limit } => {
             Excuse::LimitReached.applies_if(limits::was_reached(*limit))
         }

@@ -18,7 +18,7 @@ use crate::node_sim::context::findings::{
 use crate::node_sim::schedule::enumeration::{HIT_NOTE, NumberedCall};
 use crate::node_sim::schedule::{CallFault, streams};
 use holm_wal::{Disk, SimDisk};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::rc::Rc;
 use std::sync::{Arc, Mutex};
@@ -36,8 +36,8 @@ struct Calls {
     last_number: u64,
     /// The members whose current process has had a call fail, or is about to.
     failed: BTreeSet<u64>,
-    /// The files that a flaky disk has refused to remove in the member's current process.
-    unremovable: BTreeSet<(u64, String)>,
+    /// How often in a row each member's current process has failed to remove each file.
+    failed_removals: BTreeMap<(u64, String), u32>,
     /// The member that has reached the call at which it crashes.
     crashing: Option<u64>,
     crash_notifier: Rc<Notify>,
@@ -65,7 +65,7 @@ pub(crate) async fn next_crash() -> u64 {
 }
 
 pub(super) fn record_start(member: u64, disk: &SimDisk) {
-    Calls::with(|calls| calls.unremovable.retain(|(owner, _)| *owner != member));
+    Calls::with(|calls| calls.failed_removals.retain(|(owner, _), _| *owner != member));
 
     // A sync on a stopped disk does not consume its injected failure, so the next process gets it.
     let [failing_syncs, ..] = disk.pending_faults();
@@ -79,10 +79,11 @@ pub(crate) fn has_failed(member: u64) -> bool {
     Calls::with(|calls| calls.failed.contains(&member))
 }
 
-/// Returns whether a file may remain, because the member's flaky disk has refused to remove it.
+/// Returns whether a file may remain, because the member has tried twice to remove it.
 pub(crate) fn is_unremovable(member: u64, name: &str) -> bool {
     let file = (member, name.to_owned());
-    Excuse::FailedRemoval.applies_if(Calls::with(|calls| calls.unremovable.contains(&file)))
+    let failures = Calls::with(|calls| calls.failed_removals.get(&file).copied());
+    Excuse::FailedRemoval.applies_if(failures >= Some(2))
 }
 
 /// Decides the result of a member's call of its disk.
@@ -112,7 +113,16 @@ fn apply_effect(member: u64, disk: &SimDisk, method: &'static str, file: &str) -
     if separate::is_separate(member) {
         return Ok(());
     }
-    let Some(effect) = disk_faults::decide(member, method, file) else { return Ok(()) };
+    let effect = disk_faults::decide(member, method, file);
+
+    if method == "remove" {
+        let file = (member, file.to_owned());
+        Calls::with(|calls| match effect {
+            Some(_) => *calls.failed_removals.entry(file).or_default() += 1,
+            None => _ = calls.failed_removals.remove(&file),
+        });
+    }
+    let Some(effect) = effect else { return Ok(()) };
 
     // A member must outlast these on any file system. Only the device knows if they need space.
     if effect == Effect::NoSpace && ["create", "sync"].contains(&method) {
@@ -122,9 +132,10 @@ fn apply_effect(member: u64, disk: &SimDisk, method: &'static str, file: &str) -
 
     trace_note(|| format!("a call of {method}({file}) fails on member {member}"));
     record_fault();
-    Calls::with(|calls| calls.failed.insert(member));
-    if method == "remove" && disk_faults::is_flaky(member) {
-        Calls::with(|calls| calls.unremovable.insert((member, file.to_owned())));
+
+    // These calls can't report an error, so they explain no stop.
+    if !["free_bytes", "reclaim", "will_overwrite"].contains(&method) {
+        Calls::with(|calls| calls.failed.insert(member));
     }
 
     if effect == Effect::NoSpace {

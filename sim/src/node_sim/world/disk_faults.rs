@@ -7,7 +7,7 @@
 use crate::common::random::Random;
 use crate::node_sim::context::RunState;
 use crate::node_sim::context::disturbances::Disturbances;
-use crate::node_sim::context::findings::{count_action, count_event, trace_note};
+use crate::node_sim::context::findings::{count_event, trace_note};
 use crate::node_sim::schedule::enumeration::NumberedCall;
 use holm_wal::{Disk, SimDisk, intercept_jobs};
 use std::collections::{BTreeMap, BTreeSet};
@@ -78,11 +78,7 @@ impl DiskFault {
 
     /// Begins the fault on a member's current disk.
     pub(crate) fn begin(self, member: u64) -> Begun {
-        let is_scarcity = matches!(self, Self::Capacity(_) | Self::Calls(_, _, Effect::NoSpace));
-        if is_scarcity {
-            // The checkers allow for the effects of a full disk.
-            count_action("fill-disk");
-        }
+        let is_scarcity = matches!(self, Self::Capacity(_));
         if matches!(self, Self::Calls(_, _, Effect::Delay(_))) {
             Disturbances::of_run().record_fault();
         }
@@ -203,8 +199,13 @@ pub(crate) fn is_flaky(member: u64) -> bool {
 }
 
 /// Returns whether any disk of the member has ever lacked space.
-pub(super) fn was_full(member: u64) -> bool {
+pub(crate) fn was_full(member: u64) -> bool {
     with_disk(member, |disk| disk.was_full)
+}
+
+/// Returns whether any disk of the run has ever lacked space.
+pub(crate) fn was_any_full() -> bool {
+    Disks::with(|disks| disks.by_member.values().any(|disk| disk.was_full))
 }
 
 /// Makes a member's disk slow for the rest of the run. That does not count as a fault of the disk.
@@ -285,6 +286,7 @@ impl MemberDisk {
                 Frequency::Millionths(rate) => self.random.below(ALWAYS) < rate,
             };
             if is_hit {
+                self.was_full |= effect == Effect::NoSpace;
                 hits.insert(kind.clone());
                 effects.push(effect);
             }

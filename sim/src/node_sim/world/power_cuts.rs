@@ -14,7 +14,9 @@ use super::single_member::{WallClock, restore_env};
 use crate::common::schedule::Mode;
 use crate::node_sim::checkers::{log_time, restarts};
 use crate::node_sim::context::conditions::{setting, uses_databases};
-use crate::node_sim::context::findings::{Findings, count_event, may_be_corrupt, now, report};
+use crate::node_sim::context::findings::{
+    Findings, count_event, event_count, may_be_corrupt, now, report,
+};
 use crate::node_sim::context::state_faults::StateFaults;
 use crate::node_sim::context::{RunState, running};
 use crate::node_sim::schedule::StateFault;
@@ -191,8 +193,13 @@ fn check_database(start: &Preview, database: &Files) -> Result<(), String> {
         Ok::<_, String>(ledger.stored)
     };
 
-    let was_lost = (me.node.0, StateFault::LoseDatabase);
-    if StateFaults::with(|faults| faults.causes.contains(&was_lost)) {
+    // The member fetches a copy if its database is new, or if a fault has reverted it.
+    let is_new = database.contents().receipts.is_empty();
+    let was_lost = event_count(StateFault::LoseDatabase.keyword()) > 0
+        && StateFaults::with(|faults| {
+            faults.causes.contains(&(me.node.0, StateFault::LoseDatabase))
+        });
+    if is_new || was_lost {
         return Ok(());
     }
 

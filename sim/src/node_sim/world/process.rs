@@ -17,8 +17,7 @@ use crate::node_sim::checkers::{committed_log, restarts};
 use crate::node_sim::context::cluster::record_down;
 use crate::node_sim::context::conditions::{is_witness, uses_databases, uses_store};
 use crate::node_sim::context::findings::{
-    action_count, count_event, ensure, event_count, may_be_corrupt, now, report, report_violation,
-    trace_note,
+    count_event, ensure, event_count, may_be_corrupt, now, report, report_violation, trace_note,
 };
 use crate::node_sim::context::state_faults::StateFaults;
 use crate::node_sim::context::{RunState, configurations};
@@ -285,7 +284,7 @@ impl MemberState {
             _ if self.is_rightly_refused(&stop.to_string()) => {}
             Stop::Disk(reason)
                 if LOADS_WITHOUT_SPACE.iter().any(|failure| reason.starts_with(failure))
-                    && Excuse::LoadNeedsSpace.applies_if(action_count("fill-disk") > 0) => {}
+                    && Excuse::LoadNeedsSpace.applies_if(disk_faults::was_full(self.node)) => {}
 
             Stop::Disk(_) if calls::has_failed(self.node) => {
                 count_event("members that a failed call stopped");
