@@ -1,5 +1,5 @@
 //! Fails the calls that members and operators make of their disks and their network, or crashes the
-//! caller there. This module has no list of methods, so it treats a new one like all others.
+//! caller there. A new method can fail like all others, without a change to this module.
 //!
 //! The setting `call_fault` hits the call with a given number. Otherwise, the member's
 //! [`disk_faults`] decide.
