@@ -386,7 +386,7 @@ fn member_whose_readmission_was_lost_needs_another() {
             lose_leader(&mut own.status);
             own.status.incarnation = IncarnationNumber(7);
         });
-        survey.report(1, |own| own.incarnations = [(3, IncarnationNumber(incarnation))].into())
+        survey.report(2, |own| own.incarnations = [(3, IncarnationNumber(incarnation))].into())
     };
 
     assert!(listing(6).problems().contains("run `holm members replace 3`"));
