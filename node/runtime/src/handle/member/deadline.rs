@@ -171,9 +171,14 @@ impl Deadline {
         }
     }
 
+    /// Returns the time for which the request has waited. It may have failed before its timeout.
+    fn waited(&self) -> Duration {
+        self.started_at.elapsed().min(self.timeout)
+    }
+
     /// Returns the timeout error for a request that has not taken effect.
-    pub(crate) const fn unavailable(&self) -> Error {
-        Error::Unavailable { waited: self.timeout }
+    pub(crate) fn unavailable(&self) -> Error {
+        Error::Unavailable { waited: self.waited() }
     }
 
     /// Returns the timeout error for a request whose outcome is unknown.
@@ -181,7 +186,7 @@ impl Deadline {
         // A large command may have been given extra time, which the error includes.
         let overdue = Instant::now().saturating_duration_since(self.expires_at);
         let extension = Duration::from_secs(if self.is_extensible { overdue.as_secs() } else { 0 });
-        Error::Unknown { waited: self.timeout + extension }
+        Error::Unknown { waited: self.waited() + extension }
     }
 
     /// Converts the error of a request's last attempt or step to the error of the whole request.
@@ -203,7 +208,7 @@ impl Deadline {
 
     /// Converts a failure that the driver reported to the public error.
     pub(crate) fn error(&self, failure: RequestError) -> Error {
-        let waited = self.timeout;
+        let waited = self.waited();
         match failure {
             RequestError::Refused => Error::Unavailable { waited },
             RequestError::Unknown => Error::Unknown { waited },
@@ -223,6 +228,17 @@ impl Deadline {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn early_failure_states_the_time_waited() {
+        let deadline = Deadline::new(Duration::from_secs(5));
+        let waited = Duration::from_millis(300);
+        tokio::time::advance(waited).await;
+
+        assert_eq!(deadline.error(RequestError::Unknown), Error::Unknown { waited });
+        assert_eq!(deadline.unknown(), Error::Unknown { waited });
+        assert_eq!(deadline.unavailable(), Error::Unavailable { waited });
+    }
 
     #[tokio::test(start_paused = true)]
     async fn transmission_extends_default_timeout() {
