@@ -90,7 +90,7 @@ impl<S: StateMachine> Keys<S> {
     /// [`SessionError::NoSecret`] if this member has no secret to encrypt keys with, or as for
     /// [`Node::propose`].
     pub async fn rotate(&self) -> Result<u32, SessionError> {
-        self.rotate_after(self.newest_number().await?).await
+        self.within_timeout(async { self.rotate_after(self.newest_number().await?).await }).await
     }
 
     /// Returns the number of the newest key, or 0 if there is none.
@@ -138,6 +138,19 @@ impl<S: StateMachine> Keys<S> {
     /// # Errors
     /// [`SessionError::UnknownKey`], or as for [`rotate`](Self::rotate).
     pub async fn revoke(&self, key: u32) -> Result<(), SessionError> {
+        self.within_timeout(self.replace_and_revoke(key)).await
+    }
+
+    /// Limits all `steps` of a call to one request timeout.
+    async fn within_timeout<T>(
+        &self,
+        steps: impl Future<Output = Result<T, SessionError>>,
+    ) -> Result<T, SessionError> {
+        let deadline = Deadline::new(self.node.handle.default_timeout());
+        deadline.run(steps).await.unwrap_or_else(|| Err(deadline.unknown().into()))
+    }
+
+    async fn replace_and_revoke(&self, key: u32) -> Result<(), SessionError> {
         let read_active = |state: &system::State, _| state.keys.active().map(|(active, _)| active);
         let active =
             self.node.handle.read_system(Consistency::Linearizable, read_active).await?.value;

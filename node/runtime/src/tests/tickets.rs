@@ -45,3 +45,31 @@ async fn ticket_over_limit_is_rejected() {
     assert_eq!(message(error), "a ticket's purpose of 65 bytes is over the limit of 64; send less");
     assert_eq!(tickets.count_valid().await, Ok(0));
 }
+
+#[tokio::test(start_paused = true)]
+async fn steps_of_a_consumption_or_a_key_rotation_share_one_timeout() {
+    const TIMEOUT: Duration = Duration::from_secs(20);
+
+    let mut cluster = Cluster::<Store>::new(3).encrypted().started().await;
+    let [leader, follower, other] = cluster.leader_and_followers().await;
+    let text = cluster[leader].tickets("login").issue(HOUR, b"").await.unwrap().reveal();
+
+    // A restarted member first catches up with the leader, and only then proposes.
+    cluster.isolate(follower);
+    let node = cluster.restart(follower).await.with_request_timeout(TIMEOUT);
+    let (tickets, keys) = (node.tickets("login"), node.session_keys());
+    let heal_without_disks = async {
+        tokio::time::sleep(TIMEOUT / 4).await;
+        cluster.disk(leader).stall();
+        cluster.disk(other).stall();
+        cluster.heal();
+    };
+
+    let started_at = tokio::time::Instant::now();
+    let (consumed, rotated, ()) =
+        tokio::join!(tickets.consume(&text, b"x"), keys.rotate(), heal_without_disks);
+
+    let unknown = crate::Error::Unknown { waited: TIMEOUT };
+    assert_eq!((consumed, rotated), (Err(unknown.clone().into()), Err(unknown.into())));
+    assert_eq!(started_at.elapsed(), TIMEOUT);
+}

@@ -97,6 +97,15 @@ impl Handle {
     /// # Errors
     /// As for [`propose`](crate::Node::propose).
     pub(crate) async fn propose_system(&self, command: &Command) -> Result<Applied<Reply>, Error> {
+        self.propose_system_by(command, Deadline::new(self.default_timeout())).await
+    }
+
+    /// Like [`propose_system`](Self::propose_system), as one step of a request with a `deadline`.
+    pub(super) async fn propose_system_by(
+        &self,
+        command: &Command,
+        deadline: Deadline,
+    ) -> Result<Applied<Reply>, Error> {
         let bytes = command.encode();
         let dedup = if command.is_idempotent() {
             Dedup::Idempotent
@@ -106,7 +115,6 @@ impl Handle {
             Dedup::Keyed(replica::system_idempotency_key(key, &bytes, self.retention_ms()))
         };
 
-        let deadline = Deadline::new(self.default_timeout());
         let write = |dedup| Write::new(Body::System(bytes.clone()), dedup, deadline);
         match self.submit(write(dedup)).await {
             // The cluster's table of idempotency keys is full. Clients must not be able to block

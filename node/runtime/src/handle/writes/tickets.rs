@@ -11,6 +11,7 @@ use crate::cluster::error::{Error, Outcome};
 use crate::config::environment::Entropy;
 use crate::config::metrics::CredentialKind;
 use crate::config::time::millis;
+use crate::handle::member::deadline::Deadline;
 use crate::handle::{Handle, Node, Untyped, check_size};
 use crate::state::system;
 use crate::state::system::tickets::{Command, RejectReason, Reply, TICKETS_MAX, TicketHash};
@@ -19,7 +20,6 @@ use holm_state::digest;
 use std::fmt;
 use std::str::FromStr;
 use std::time::Duration;
-use tokio::time::Instant;
 use zeroize::Zeroizing;
 
 /// Issues and consumes one-time tickets for one purpose, such as login links. Created by
@@ -176,7 +176,7 @@ impl<S: StateMachine> Tickets<S> {
         }
 
         let ttl = millis(ttl);
-        let started_at = Instant::now();
+        let deadline = self.deadline();
         // An estimate of the log time (the leader's clock), in milliseconds.
         let mut now = self.node.handle.system.capped_now().0;
         for _ in 0..ATTEMPTS_MAX {
@@ -188,7 +188,7 @@ impl<S: StateMachine> Tickets<S> {
                 retention_ms: millis(retention),
                 void_after: now.saturating_add(ttl),
             };
-            match self.propose(issue).await? {
+            match self.propose(issue, deadline).await? {
                 Reply::Issued => return Ok(CreateOutcome::Created),
                 Reply::Refused(_) => return Ok(CreateOutcome::NameTaken),
                 Reply::Full => return Err(TicketError::Full { limit: TICKETS_MAX }),
@@ -200,8 +200,7 @@ impl<S: StateMachine> Tickets<S> {
         }
 
         // Each attempt took longer than the TTL.
-        let waited = Duration::from_millis(millis(started_at.elapsed()));
-        Err(TicketError::Node(Error::Unavailable { waited }))
+        Err(TicketError::Node(deadline.unavailable()))
     }
 
     /// Consumes a ticket and returns its payload. `consumer` is an id of 1 to 64 bytes. For at
@@ -233,11 +232,13 @@ impl<S: StateMachine> Tickets<S> {
             return Ok(Err(self.count_refusal(RejectReason::Unknown)));
         };
 
-        self.withdraw_if_outage_expired(ticket.name()).await?;
+        let deadline = self.deadline();
+        self.withdraw_if_outage_expired(ticket.name(), deadline).await?;
 
         let purpose = self.purpose.clone();
         let consumer = consumer.to_vec();
-        match self.propose(Command::Consume { name: ticket.name(), purpose, consumer }).await? {
+        let consume = Command::Consume { name: ticket.name(), purpose, consumer };
+        match self.propose(consume, deadline).await? {
             Reply::Consumed { payload } => Ok(Ok(payload)),
             Reply::Refused(reason) => Ok(Err(self.count_refusal(reason))),
             other => unreachable!("unexpected reply to consuming a ticket: {other:?}"),
@@ -246,15 +247,20 @@ impl<S: StateMachine> Tickets<S> {
 
     /// Withdraws a ticket that is valid in log time only because the cluster has had an outage. All
     /// members then refuse it as expired, and no clock takes part in applying a command.
-    async fn withdraw_if_outage_expired(&self, name: TicketHash) -> Result<(), Error> {
+    async fn withdraw_if_outage_expired(
+        &self,
+        name: TicketHash,
+        deadline: Deadline,
+    ) -> Result<(), Error> {
         let handle = &self.node.handle;
         if handle.system.needs_confirmation() {
-            handle.catch_up().await?;
+            handle.catch_up_by(&deadline).await?;
         }
 
         bug!(TicketOutlastsOutage => return Ok(()));
         if handle.system.has_outage_expired(&name) {
-            self.propose(Command::Withdraw { name, purpose: self.purpose.clone() }).await?;
+            self.propose(Command::Withdraw { name, purpose: self.purpose.clone() }, deadline)
+                .await?;
         }
         Ok(())
     }
@@ -267,7 +273,8 @@ impl<S: StateMachine> Tickets<S> {
 
         let purpose = self.purpose.clone();
         let consumer = consumer.to_vec();
-        self.propose(Command::Spend { name: ticket.name(), purpose, consumer }).await?;
+        self.propose(Command::Spend { name: ticket.name(), purpose, consumer }, self.deadline())
+            .await?;
         Ok(())
     }
 
@@ -278,7 +285,10 @@ impl<S: StateMachine> Tickets<S> {
     pub async fn withdraw(&self, text: &str) -> Result<(), TicketError> {
         let ticket: Ticket = text.parse().map_err(|_| self.count_refusal(TicketError::Refused))?;
         let purpose = self.purpose.clone();
-        match self.propose(Command::Withdraw { name: ticket.name(), purpose }).await? {
+        match self
+            .propose(Command::Withdraw { name: ticket.name(), purpose }, self.deadline())
+            .await?
+        {
             Reply::Withdrawn => Ok(()),
             _ => Err(self.count_refusal(TicketError::Refused)),
         }
@@ -300,10 +310,15 @@ impl<S: StateMachine> Tickets<S> {
         reason
     }
 
+    /// Returns the deadline of a call, which all of its steps share.
+    fn deadline(&self) -> Deadline {
+        Deadline::new(self.node.handle.default_timeout())
+    }
+
     /// Proposes a ticket command, and returns its reply.
-    async fn propose(&self, command: Command) -> Result<Reply, Error> {
+    async fn propose(&self, command: Command, deadline: Deadline) -> Result<Reply, Error> {
         let command = system::Command::Ticket(command);
-        match self.node.handle.propose_system(&command).await?.reply {
+        match self.node.handle.propose_system_by(&command, deadline).await?.reply {
             system::Reply::Ticket(reply) => Ok(reply),
             other => unreachable!("unexpected reply to a ticket command: {other:?}"),
         }
@@ -482,6 +497,7 @@ mod tests {
     use crate::testing::{Cluster, Shape, TIMEOUT};
     use holm_store::store::Store;
     use proptest::prelude::*;
+    use tokio::time::Instant;
 
     #[tokio::test(start_paused = true)]
     async fn idle_cluster_discards_expired_ticket() {
