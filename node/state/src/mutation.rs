@@ -56,6 +56,8 @@ holm_raft_core::mutations! {
     TimeoutMeansNoEffect,
     /// A retry that finds a full queue is reported as `Busy`, despite an earlier unknown outcome.
     BusyAfterUnknownOutcome,
+    /// After a lost attempt, a session that hits a limit is reported as `Unavailable`.
+    SessionLimitReportedAsTimeout,
     /// A remote client reports a refusal while another attempt of the command is in flight.
     AbandonedAttemptIgnored,
     /// A remote client acts on a refusal, although an earlier attempt had an unknown outcome.

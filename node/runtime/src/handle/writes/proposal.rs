@@ -38,6 +38,13 @@ impl Handle {
         let command = Arc::new((body, reservation));
         let mut effect = Effect::None;
         let result = self.attempt_proposal(command, &dedup, deadline, &mut effect).await;
+
+        // An unused session does no harm, so an earlier attempt must not hide why the last failed.
+        let mut is_harmless = matches!(dedup, Dedup::OpensSession { .. });
+        bug!(SessionLimitReportedAsTimeout => is_harmless = false);
+        if is_harmless {
+            effect = Effect::None;
+        }
         let output = result.map_err(|error| deadline.final_error(effect, error))?;
 
         // The store's size now includes the command, so its growth must not count twice.
