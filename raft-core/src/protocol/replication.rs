@@ -335,6 +335,10 @@ impl Core {
             return true;
         };
 
+        // A member with a failed disk answers no probe, so each heartbeat would repeat its entries.
+        let is_futile = needs_probe && !self.can_store(to.node);
+        let limit = if is_futile { prev.index } else { limit };
+
         // The limit on bytes in flight may leave no room for an entry.
         let term = self.term;
         let commit = self.log.committed();
