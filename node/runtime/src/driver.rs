@@ -378,11 +378,7 @@ impl Driver {
             self.announce_commits();
         }
 
-        let is_log_full = self.cx.raft.is_full() || self.log.writer.wal().is_disk_full();
-        if !is_log_full && !self.machine.snapshots.lacks_space(&self.cx) {
-            self.log.writer.on_disk_space_available(&self.cx);
-        }
-
+        self.observe_disk_space();
         self.requests.membership.resolve_changes(&self.cx);
         self.machine.snapshot_if_due(&self.cx, &self.log.writer)?;
         self.publish_leader_change();
@@ -390,6 +386,20 @@ impl Driver {
         // During a graceful shutdown, stop once no caller waits for a response.
         let has_proposals = self.requests.has_proposals();
         self.cx.check_shutdown(!has_proposals && self.machine.applier.waiting_callers() == 0)
+    }
+
+    /// Tells the peers whether a snapshot lacks space, and notices the end of a full disk.
+    fn observe_disk_space(&mut self) {
+        let lacks_space = self.machine.snapshots.lacks_space(&self.cx);
+        if self.cx.lacks_space != lacks_space {
+            self.cx.lacks_space = lacks_space;
+            self.peers.links.report(&self.cx);
+        }
+
+        let is_log_full = self.cx.raft.is_full() || self.log.writer.wal().is_disk_full();
+        if !is_log_full && !lacks_space {
+            self.log.writer.on_disk_space_available(&self.cx);
+        }
     }
 
     /// Settles what the state needs before its first entry: the epoch, the initial state and the

@@ -92,6 +92,8 @@ pub(crate) struct Context {
     pub(crate) problem: Option<StateProblem>,
     /// Whether the member has another initial state, and still waits for a copy of the cluster's.
     pub(crate) awaits_state: bool,
+    /// Whether the member needs the leader's snapshot, which does not fit on its disk.
+    pub(crate) lacks_space: bool,
     pub(crate) disk_events: mpsc::UnboundedSender<DiskEvent>,
     last_request_number: u64,
     /// The graceful shutdown in progress, if any.
@@ -188,6 +190,7 @@ impl Context {
             capabilities,
             problem: None,
             awaits_state: false,
+            lacks_space: false,
             files: FileQueue::default(),
             disk_events,
             last_request_number: 0,
@@ -318,6 +321,7 @@ impl Context {
             && !self.is_stopping()
             && !self.is_state_blocked()
             && !self.awaits_state
+            && !self.lacks_space
     }
 
     /// Reads the clock, passes the time to the Raft core, and returns the time in milliseconds.

@@ -100,6 +100,10 @@ async fn follower_without_space_is_full_and_only_probed() {
     let [full, idle] = [0, 1].map(|index| received()[index] - before[index]);
     assert!(full < idle * 12 / 10, "{full} bytes, and {idle} for an idle follower");
 
+    // Without that follower, a quorum needs both others.
+    let losses = cluster[leader].fault_tolerance().unwrap().losses;
+    assert!(losses.iter().all(|it| it.keeps_quorum == (it.members == [3])), "{losses:?}");
+
     cluster.disk(3).set_capacity(u64::MAX);
     wait_for_status(&cluster[3], |status| status.disk.state == DiskState::Ok).await;
     check_transfer(&cluster, 2 * STATE_BYTES).await;
