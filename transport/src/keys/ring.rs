@@ -217,6 +217,12 @@ mod tests {
     }
 
     #[test]
+    fn debug_output_of_an_id_is_its_text() {
+        let id = KeyRing::from_secret(secret(1)).ids().next().unwrap();
+        assert_eq!(format!("{id:?}"), id.to_string());
+    }
+
+    #[test]
     fn ring_keeps_order_and_skips_comments() {
         let one = secret(1);
         let two = secret(2);

@@ -319,6 +319,18 @@ async fn ticket_admits_one_member_once() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn joining_member_states_that_its_log_is_in_memory() {
+    let mut cluster = Cluster::<Counter>::start(3).await;
+    let ticket = cluster[1].invite(None, Duration::from_secs(600)).await.unwrap();
+    cluster.add_machine(4, Medium::Memory);
+    try_join(&cluster, 4, &ticket).await.unwrap();
+
+    let members = cluster[1].members().await.unwrap().members;
+    let joined = members.iter().find(|member| member.node == 4).unwrap();
+    assert_eq!(joined.storage, StorageKind::Memory);
+}
+
+#[tokio::test(start_paused = true)]
 async fn removed_member_cannot_reuse_ticket() {
     let mut cluster = Cluster::<Counter>::start(3).await;
     let ticket = cluster[1].invite(None, Duration::from_secs(600)).await.unwrap();

@@ -121,6 +121,18 @@ fn rule_5_requests_apply_once_in_order() {
 }
 
 #[test]
+fn newest_request_without_a_reply_is_not_open() {
+    let (mut harbour, mut plant) = sites();
+    plant.request_put("in/in the backup", None);
+    let mut restored = Site { epoch: 1, ..plant.clone() };
+    harbour.import_plain(&plant.export_plain());
+
+    harbour.reset(&restored.export_plain());
+    restored.import_plain(&harbour.export_plain());
+    assert_eq!(restored.outcome(1), Outcome::Forgotten);
+}
+
+#[test]
 fn rule_5_restore_repeats_no_request() {
     let (mut harbour, mut plant) = sites();
     plant.request_put("in/in the backup", None);
