@@ -51,9 +51,7 @@ impl AnySchedule {
 
     /// Generates a seed's plan for the node simulator, with a witness.
     pub fn node_with_witness(seed: u64, mode: Mode) -> Self {
-        Self(Plan::Node(
-            node_sim::schedule::Plan::generate_with_witness(seed, mode).with_random_conditions(),
-        ))
+        Self(Plan::Node(node_sim::schedule::Plan::generate_with_witness(seed, mode)))
     }
 
     /// Generates a seed's short plan for the node simulator.

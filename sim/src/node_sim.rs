@@ -10,7 +10,7 @@
 //! terms.
 //!
 //! Each folder imports only from later ones in this list: `couriers`, `runner`, `scenarios`,
-//! `faults`, `workloads`, `world`, `checkers`, `context`, `schedule`.
+//! `faults`, `truth`, `workloads`, `world`, `checkers`, `context`, `schedule`.
 //!
 //! Any build can generate, parse and format plans. Running a plan requires `--cfg madsim`.
 
@@ -33,6 +33,8 @@ mod mutations;
 mod runner;
 #[cfg(madsim)]
 mod scenarios;
+#[cfg(madsim)]
+mod truth;
 #[cfg(madsim)]
 mod workloads;
 #[cfg(madsim)]

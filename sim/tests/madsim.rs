@@ -61,7 +61,7 @@ fn node_sweep_passes_and_is_deterministic() {
 
 #[test]
 fn short_sweep_passes_and_is_deterministic() {
-    let out = stdout(&["sweep", "--world", "short", "--seeds", "0..19", "--twice"]);
+    let out = stdout(&["sweep", "--world", "short", "--seeds", "0..30", "--twice"]);
     assert!(out.ends_with("; 0 failing\n"), "{out}");
 }
 

@@ -12,6 +12,8 @@ mod guarantees;
 mod manual;
 #[path = "tidy/paths.rs"]
 mod paths;
+#[path = "tidy/requests.rs"]
+mod requests;
 #[path = "tidy/runtime_layout.rs"]
 mod runtime_layout;
 
@@ -60,7 +62,7 @@ const LAYERS: [(&str, &str); 4] = [
     ),
     (
         "sim/src/node_sim/",
-        "mutations couriers check runner scenarios faults workloads world checkers context \
+        "mutations couriers check runner scenarios faults truth workloads world checkers context \
          courier_schedule schedule",
     ),
 ];

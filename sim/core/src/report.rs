@@ -11,7 +11,7 @@ use crate::common::schedule::actions::AnyAction;
 use crate::common::schedule::deviation::DEVIATIONS;
 use crate::common::units::MILLISECOND;
 use crate::core_sim::schedule::Action;
-use crate::node_schedule::limits;
+use crate::node_schedule::{limits, overlaps};
 use crate::trace::keywords::reported_keyword;
 use std::collections::BTreeSet;
 use std::fmt;
@@ -178,8 +178,8 @@ impl Coverage {
         format!("{} faults{breakdown}", self.faults())
     }
 
-    /// Formats three text tables: the counts of actions and other events, the received messages by
-    /// kind and role (`taken`), and the role transitions (`became`).
+    /// Formats text tables: the counts of actions and other events, the received messages by kind
+    /// and role (`taken`), the role transitions (`became`), and any calls during faults.
     #[must_use]
     pub fn table(&self) -> String {
         let mut out = String::from("event                          count\n");
@@ -189,8 +189,9 @@ impl Coverage {
         }
 
         // The uses of documented limits of the guarantees (excuses) are listed last.
+        let others = self.others.iter().filter(|(name, _)| !name.starts_with(overlaps::PREFIX));
         let (excuses, events): (Vec<_>, Vec<_>) =
-            self.others.iter().partition(|(name, _)| name.starts_with(excuse::PREFIX));
+            others.partition(|(name, _)| name.starts_with(excuse::PREFIX));
         for (name, count) in events.into_iter().chain(excuses) {
             out.push_str(&format!("{name:<28} {count:>7}\n"));
         }
@@ -214,8 +215,7 @@ impl Coverage {
             out.push_str(&format!("\n{role:<15}{row}"));
         }
 
-        out.push('\n');
-        out
+        out + "\n" + &self.overlap_table()
     }
 }
 
@@ -337,7 +337,9 @@ const NODE_EVENTS: &[&str] = &[
     "batches retried",
     "bits that flipped on a link",
     "calls between members",
+    "calls cancelled",
     "calls refused",
+    "calls repeated",
     "changes followed",
     "changes of the members",
     "changes refused for a failed disk",
@@ -354,7 +356,6 @@ const NODE_EVENTS: &[&str] = &[
     "commands of leaders' jobs",
     "commands refused for their version",
     "committed prefixes checked",
-    "stalled commits reported",
     "tunnels through a proxy",
     "remote statuses",
     "remote snapshots",
@@ -380,8 +381,10 @@ const NODE_EVENTS: &[&str] = &[
     "retries during an outage",
     "disks checked for a power cut",
     "first uses while a voter is down",
-    "idle clusters that stayed settled",
-    "members compared with a restart",
+    "comparisons with the truth",
+    "diagnoses with problems",
+    "idle members that held nothing",
+    "idle periods within their bounds",
     "gaps of full outboxes",
     "events delivered again",
     "unequal files refused",
@@ -493,7 +496,6 @@ const NODE_EVENTS: &[&str] = &[
     "topology: two islands and a bridge",
     "topology: two sites and a witness",
     "transfers on slow disks",
-    "voters demoted with a failed disk",
     "watch calls cancelled",
     "ways changed",
     "writes that had to wait",

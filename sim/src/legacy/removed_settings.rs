@@ -7,20 +7,24 @@ use crate::common::random::Random;
 use crate::common::schedule::TextError;
 use crate::common::schedule::text::File;
 use crate::common::schedule::value::{FieldType, Notation};
-use crate::node_sim::schedule::{Action, Feature, Plan, streams};
+use crate::node_sim::schedule::{Action, Plan, streams};
 use std::collections::BTreeMap;
 
-const FEATURES: [(&str, Feature); 4] = [
-    ("events", Feature::Events),
-    ("rolling_upgrade", Feature::RollingUpgrade),
-    ("separate_clusters", Feature::Split),
-    ("staged_restore", Feature::Restore),
+/// Adds the steps of a feature, with its gap at a time if it needs one.
+type Addition = fn(&mut Plan, u64, &mut Random);
+
+const FEATURES: [(&str, Addition); 4] = [
+    ("events", |plan, _, random| plan.add_events(random)),
+    ("separate_clusters", Plan::add_split),
+    ("rolling_upgrade", Plan::add_rolling_upgrade),
+    ("staged_restore", |plan, _, random| plan.add_restore(random)),
 ];
 
 /// The removed settings that a file has.
 #[derive(Default)]
 pub(super) struct RemovedSettings {
-    features: BTreeMap<Feature, bool>,
+    /// Whether each of the `FEATURES` is selected.
+    features: [bool; FEATURES.len()],
     has_long_faults: bool,
 }
 
@@ -50,10 +54,10 @@ impl RemovedSettings {
             return Some(Ok(()));
         }
 
-        let (key, feature) =
-            FEATURES.into_iter().find(|(name, _)| name.eq_ignore_ascii_case(key))?;
+        let position = FEATURES.iter().position(|(name, _)| name.eq_ignore_ascii_case(key))?;
+        let (key, _) = FEATURES[position];
         let value = Notation::of::<bool>(key).parse(text);
-        Some(value.map(|value| _ = self.features.insert(feature, bool::from_value(value))))
+        Some(value.map(|value| self.features[position] = bool::from_value(value)))
     }
 
     /// Adds the steps of each selected feature to a valid plan, after its own steps.
@@ -66,9 +70,10 @@ impl RemovedSettings {
         }
 
         let random = &mut Random::new(plan.settings.seed, streams::CONDITIONS);
-        for (feature, _) in self.features.into_iter().filter(|(_, is_on)| *is_on) {
+        for ((_, add), _) in FEATURES.into_iter().zip(self.features).filter(|(_, is_on)| *is_on) {
             let ends = plan.steps.iter().map(|(time, _)| time.saturating_add(1));
-            plan.add_feature(feature, ends.fold(plan.settings.faults_end, u64::max), random);
+            let time = ends.fold(plan.settings.faults_end, u64::max);
+            add(plan, time, random);
         }
         plan.steps.sort_by_key(|(time, _)| *time);
     }

@@ -1,6 +1,5 @@
 //! The checkers of what members do. Each workload checks the responses to its own clients.
 
-pub(crate) mod application;
 pub(crate) mod blocking;
 pub(crate) mod committed_log;
 pub(crate) mod confirmations;

@@ -13,6 +13,7 @@ pub(crate) mod findings;
 pub(crate) mod limits;
 pub(crate) mod running;
 pub(crate) mod state_faults;
+pub(crate) mod timeline;
 pub(crate) mod usage;
 
 use crate::common::excuse;

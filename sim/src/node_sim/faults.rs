@@ -7,6 +7,7 @@ mod data_loss;
 mod disks;
 mod exactness;
 mod failing_calls;
+mod freeze;
 mod joining;
 mod links;
 mod machines;
@@ -18,14 +19,15 @@ mod state_machines;
 mod upgrades;
 
 use crate::common::random::Random;
-use crate::node_sim::context::cluster;
 use crate::node_sim::context::findings::deviate;
 use crate::node_sim::context::findings::{
     count_action, has_violation, now, trace_event, with_trace,
 };
+use crate::node_sim::context::{cluster, timeline};
 use crate::node_sim::schedule::{Action, Class, Plan, StateFault, Step, streams};
 use crate::node_sim::world::member::{Member, configured};
 use crate::node_sim::world::network::Net;
+use crate::node_sim::world::requests;
 use crate::trace::TraceEvent;
 use madsim::task::spawn_local;
 use std::cell::{Cell, RefCell};
@@ -35,7 +37,7 @@ use std::ops::RangeInclusive;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::time::{Instant, sleep, sleep_until};
+use tokio::time::{Instant, sleep};
 
 /// Executes the faults and operator actions of a plan.
 #[derive(Clone)]
@@ -108,19 +110,19 @@ impl Nemesis {
         }
 
         for (time, faults) in outages {
-            sleep_until(self.started + Duration::from_micros(time)).await;
+            timeline::wait_until_due(self.started, time).await;
             self.run_outage(faults).await;
         }
 
         for task in tasks {
             task.await.expect("no fault panics");
         }
-        sleep_until(self.started + Duration::from_micros(self.plan.settings.faults_end)).await;
+        timeline::wait_until_due(self.started, self.plan.settings.faults_end).await;
     }
 
     /// Executes a transient action at its scheduled time.
     async fn execute(self, mut planned: Planned) {
-        sleep_until(self.started + Duration::from_micros(planned.time)).await;
+        timeline::wait_until_due(self.started, planned.time).await;
         if !cluster::resolve_roles(planned.number, planned.time, &mut planned.step) {
             return;
         }
@@ -160,7 +162,7 @@ impl Nemesis {
 
         let obstacle = self.likely_obstacle(&planned);
         self.active.borrow_mut().insert(planned.number, planned.clone());
-        self.dispatch(&planned).await;
+        requests::overlap_with(planned.step.action.class(), self.dispatch(&planned)).await;
         self.active.borrow_mut().remove(&planned.number);
 
         if !planned.has_begun.get() {
@@ -173,6 +175,7 @@ impl Nemesis {
         match *action {
             Action::CrashPoint { .. } => self.crash_between_steps(planned).await,
             Action::CrashAfter { operations, .. } => self.crash_after(planned, operations).await,
+            Action::Freeze {} => self.freeze(planned).await,
             Action::Split { cause, .. } => self.split(planned, cause).await,
             Action::Upgrade { release, state_version, .. } => {
                 self.upgrade(planned, release, state_version).await
@@ -271,11 +274,14 @@ impl Planned {
     }
 
     /// Sleeps for the action's duration. A fault that is part of an outage then lasts until the
-    /// cluster has made progress despite it.
+    /// cluster has made progress despite it, and a steady one until the end of a freeze.
     async fn sleep_for_duration(&self) {
         sleep(Duration::from_micros(self.step.action.duration().unwrap_or(0))).await;
         while self.is_persisting.get() {
             sleep(outages::POLL_INTERVAL).await;
+        }
+        if self.is_steady() {
+            timeline::wait_while_frozen().await;
         }
     }
 }

@@ -29,7 +29,7 @@ impl Bug {
         if self.needs_couriers() {
             self.run_couriers(courier_schedule::Plan::generate(seed), Tracing::Off)
         } else if format!("{self:?}").contains("Witness") {
-            let plan = Plan::generate_with_witness(seed, Mode::Within).with_random_conditions();
+            let plan = Plan::generate_with_witness(seed, Mode::Within);
             self.run_plan(plan, Tracing::Off)
         } else {
             self.run_plan(Plan::for_seed(seed, Mode::Within), Tracing::Off)

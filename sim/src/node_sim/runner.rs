@@ -19,7 +19,7 @@ use crate::node_sim::context::findings::{
 use crate::node_sim::context::{RunState, conditions, configurations, findings, wait_until};
 use crate::node_sim::faults::Nemesis;
 use crate::node_sim::scenarios::{
-    as_new, credentials, divergence, priorities, site_failures, slow_disks, steady_state,
+    credentials, divergence, site_failures, slow_disks, steady_state,
 };
 use crate::node_sim::schedule::{Plan, Scenario, Settings, streams};
 use crate::node_sim::workloads::clients::{NodeClient, Observations};
@@ -29,6 +29,7 @@ use crate::node_sim::world::host::switch_off;
 use crate::node_sim::world::member::Member;
 use crate::node_sim::world::network::{LinkSecurity, Net, RelayFaults};
 use crate::node_sim::world::register::Register;
+use crate::node_sim::world::requests::{self, request};
 use crate::node_sim::world::{calls, origin};
 use crate::node_sim::{context, workloads};
 use crate::trace::{Place, TraceEvent, VERSION};
@@ -54,10 +55,10 @@ const LOOKUP_MILLIS: [u64; 4] = [0, 0, 1_500, 5_000];
 const MIRRORS: u64 = 2;
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// The comparison with a restart takes nearly as long as the faults, so only some seeds have it.
-const SEEDS_PER_COMPARISON: u64 = 4;
+/// A thorough comparison with the truth takes nearly as long as the faults.
+const SEEDS_PER_THOROUGH_COMPARISON: u64 = 4;
 
-/// Generates the plan of a seed, without its random conditions, and runs it.
+/// Generates the plan of a seed, and runs it.
 #[must_use]
 pub fn run(seed: u64, mode: Mode, tracing: Tracing) -> Outcome {
     run_plan(Plan::generate(seed, mode), tracing)
@@ -177,6 +178,7 @@ async fn simulate(plan: &Plan) {
 
     Findings::with(|findings| findings.coverage.count_pairs());
     protocol::count_steps();
+    requests::count_overlaps();
     context::limits::count_groups(plan);
 
     switch_off(members.iter().map(|member| &member.host)).await;
@@ -225,35 +227,34 @@ async fn run_phases(
     spawn_local(nemesis.clone().readmit_members());
     spawn_local(nemesis.clone().monitor_state_machines());
     spawn_local(nemesis.clone().upgrade_outdated_members());
-    let copies = spawn_local(nemesis.clone().monitor_copies());
-    nemesis.run_with_call_fault().await;
+    requests::vary_during(nemesis.run_with_call_fault()).await;
     nemesis.upgrade_all().await;
 
     trace_event(|| TraceEvent::Phase { phase: "liveness" });
     nemesis.check_recovery().await;
+
+    // The requests that the faults have held up get a little time.
+    let is_done = || clients.iter().all(|(_, task)| task.is_finished());
+    wait_until(recovery_timeout / 10, POLL_INTERVAL, is_done).await;
     observations.stop.set(true);
     wait_for_clients(&clients, recovery_timeout).await;
 
     workloads::check_at_end(&nemesis.plan, &nemesis.net, members).await;
     check_final_state(members, observations).await;
-    copies.abort();
     claims::clear();
     calls::check_fault_occurred();
 
-    // The remaining checks inject faults of their own.
     let settings = &nemesis.plan.settings;
-    if settings.exact || settings.mode != Mode::Within {
+    if settings.mode != Mode::Within {
         return;
     }
-    if settings.short {
-        return as_new::check_leftovers(&nemesis).await;
-    }
+    let is_thorough = !settings.short && nemesis.one_in(SEEDS_PER_THOROUGH_COMPARISON);
+    nemesis.compare_with_truth(is_thorough).await;
 
-    priorities::wait_for_preferred_leader(&nemesis.plan, members).await;
-    if Random::new(settings.seed, streams::CLOSING_COMPARISON).one_in(SEEDS_PER_COMPARISON) {
-        as_new::check(&nemesis).await;
+    // The scenarios inject faults of their own.
+    if !settings.exact && !settings.short {
+        run_closing_scenarios(&nemesis).await;
     }
-    run_closing_scenarios(&nemesis).await;
 }
 
 /// Forms the cluster, and runs the scenario of a plan that is not mixed.
@@ -346,12 +347,6 @@ async fn run_closing_scenarios(nemesis: &Nemesis) {
     if is_selected(9, 5) {
         credentials::check(nemesis).await;
     }
-    if is_selected(7, 1) {
-        nemesis.check_disk_health().await;
-    }
-    if is_selected(5, 0) {
-        nemesis.fail_while_tolerated().await;
-    }
 
     let divergence_period = if plan.witness().is_some() { 2 } else { 4 };
     if is_selected(divergence_period, 1) {
@@ -401,12 +396,11 @@ async fn wait_until_formed(plan: &Plan, members: &[Member]) {
     }
 }
 
-/// Checks at the end of a run that the client history is linearizable, that every member applied
-/// each command exactly once, and that no frame was duplicated except by a faulty relay.
+/// Checks at the end of a run that the client history is linearizable, and that every member
+/// applied each command exactly once.
 async fn check_final_state(members: &[Member], observations: &Observations) {
     check_responses(observations);
 
-    let mut repeated = 0;
     let configuration = configurations::latest_committed();
     let has_state = |node| configuration.member(node).is_some() && !is_witness(node);
     // The store's workload has compared the members' stores with its model.
@@ -414,28 +408,14 @@ async fn check_final_state(members: &[Member], observations: &Observations) {
         let Some(node) = member.running() else {
             return report!("liveness", "member {} is not running", member.node);
         };
-        let caught_up = node.read(|_| ()).await.is_ok();
-        let state = node.read_local(|register| register.clone()).await;
+        let caught_up = request!(patient node.read(|_| ())).await.is_ok();
+        let state = request!(patient node.read_local(|register| register.clone())).await;
         let Some(ReadResult { value: state, .. }) = state.ok().filter(|_| caught_up) else {
             return report!("liveness", "member {} serves no read", member.node);
         };
 
         origin::check_import(member.node, &state);
         check_exactly_once(member, &state, observations);
-
-        // `lost` counts the frames that the member discarded, by reason.
-        let peers = member.status().into_iter().flat_map(|status| status.members);
-        repeated += peers.filter_map(|peer| peer.lost.get("repeated").copied()).sum::<u64>();
-    }
-
-    // A delayed frame may be too old for the replay window, in which case it also counts as
-    // repeated.
-    let injected = findings::event_count("frames that a relay repeated")
-        + findings::event_count("frames that a relay held back");
-    if repeated > injected {
-        let message =
-            format!("{repeated} frames were repeated, but relays only repeated {injected}");
-        report_violation("frames are forwarded once", message);
     }
 }
 

@@ -22,7 +22,6 @@ use crate::common::schedule::{Mode, Site, step, summarize};
 pub(crate) use action::{
     Action, BatchApi, Release, SplitCause, StagedFile, StagingMistake, StateFault,
 };
-pub(crate) use generate::features::Feature;
 use holm_runtime::PublicKey;
 use holm_runtime::topology::{Island, Link, Member, Topology};
 use holm_sim_core::node_schedule::action;

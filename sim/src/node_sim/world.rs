@@ -2,9 +2,9 @@
 //! state machines that run there.
 
 pub(crate) mod any_node;
+mod application;
 pub(crate) mod calls;
 pub(crate) mod database;
-pub(crate) mod diagnosis;
 pub(crate) mod disk_faults;
 pub(crate) mod files;
 pub(crate) mod health;
@@ -18,7 +18,7 @@ pub(crate) mod power_cuts;
 pub(crate) mod process;
 pub(crate) mod receiver;
 pub(crate) mod register;
-mod reports;
+pub(crate) mod requests;
 pub(crate) mod separate;
 pub(crate) mod single_member;
 pub(crate) mod staging;

@@ -304,6 +304,7 @@ impl Totals {
             self.coverage.missing().into_iter().map(str::to_owned).collect();
         missing.extend(self.coverage.missing_rollbacks().into_iter().map(str::to_owned));
         if count >= SEEDS_FOR_RARE_COVERAGE {
+            missing.extend(self.coverage.missing_overlaps());
             missing.extend(self.coverage.missing_rare_events().into_iter().map(str::to_owned));
             missing.extend(self.coverage.missing_degradations().into_iter().map(str::to_owned));
             missing.extend(self.coverage.missing_role_coverage());

@@ -107,6 +107,8 @@ excuses! {
         "A temporary file that the disk keeps refusing to remove may stay until the next start.";
     NewLogNeedsSpace: "docs/internals/wal-format.md",
         "A new or salvaged log does need space.";
+    OutdatedSyncPoint: "docs/guide/guarantees.md",
+        "So can that of records which were written while a full disk refused even overwrites.";
     NoRecentDatabase: "docs/guide/guarantees.md",
         "if it reaches a peer whose database covers all entries that the member's log has \
          discarded";

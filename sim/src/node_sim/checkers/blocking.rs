@@ -13,6 +13,10 @@ pub(crate) fn record_poll(is_running: bool) {
     IS_DRIVER_RUNNING.set(is_running);
 }
 
+pub(crate) fn is_in_driver() -> bool {
+    IS_DRIVER_RUNNING.get()
+}
+
 pub(crate) fn check_disk_call(member: u64, call: &str) {
     ensure(!IS_DRIVER_RUNNING.get(), "the driver never waits for the disk", || {
         format!("the driver of member {member} calls `{call}` itself")

@@ -18,6 +18,10 @@ pub(crate) enum Activity {
     LinkStateRecord,
     Snapshot,
     Start,
+    /// A byte that the member writes to a connection.
+    Byte,
+    /// Any log line at the level INFO or above.
+    LogLine,
     /// Any log line at the level WARN or above.
     Warning,
     MissingPeerWarning(u64),
@@ -48,12 +52,16 @@ struct Occurrences {
 }
 
 pub(crate) fn record(member: u64, activity: Activity) {
+    record_many(member, activity, 1);
+}
+
+pub(crate) fn record_many(member: u64, activity: Activity, count: u64) {
     Activities::with(|activities| {
         let now = run_time();
         let none = Occurrences { count: 0, latest_at: now, longest_pause: Duration::ZERO };
         let occurrences = activities.counts.entry((member, activity)).or_insert(none);
 
-        occurrences.count += 1;
+        occurrences.count += count;
         occurrences.longest_pause = occurrences.longest_pause.max(now - occurrences.latest_at);
         occurrences.latest_at = now;
     });
@@ -117,6 +125,8 @@ impl fmt::Display for Activity {
             Self::LinkStateRecord => write!(f, "link-state records"),
             Self::Snapshot => write!(f, "snapshots"),
             Self::Start => write!(f, "starts"),
+            Self::Byte => write!(f, "bytes"),
+            Self::LogLine => write!(f, "log lines"),
             Self::Warning => write!(f, "warnings"),
             Self::MissingPeerWarning(peer) => write!(f, "warnings that member {peer} is missing"),
             Self::MissingLeaderWarning => write!(f, "warnings that there is no leader"),

@@ -17,7 +17,7 @@ use crate::node_sim::world::disk_faults::{DiskFault, has_procedure};
 use crate::node_sim::world::host::ProcessFault;
 use crate::node_sim::world::member::Member;
 use crate::node_sim::world::network::ConnectionFailure;
-use holm_runtime::handle::NodeInternals;
+use crate::node_sim::world::requests::{propose_no_op, request};
 use holm_runtime::{ReadOptions, Role};
 use std::ops::RangeInclusive;
 use std::time::Duration;
@@ -234,7 +234,9 @@ impl Nemesis {
             }
             (Trigger::Transaction, _) => member.database().fail_after(Some(operations)),
             (Trigger::Backup, Some(node)) => {
-                member.host.spawn(async move { _ = node.backup(ReadOptions::default()).await });
+                member.host.spawn(async move {
+                    _ = request!(patient node.backup(ReadOptions::default())).await
+                });
             }
             _ => {}
         }
@@ -275,7 +277,9 @@ impl Nemesis {
         if let Some(leader) = self.leader()
             && let Some(node) = leader.any_node()
         {
-            let snapshot = async move { _ = with_node!(node, node => node.snapshot().await) };
+            let snapshot = async move {
+                _ = with_node!(node, node => request!(patient node.snapshot()).await)
+            };
             _ = timeout(TIMEOUT, leader.host.spawn(snapshot)).await;
         }
     }
@@ -309,7 +313,7 @@ pub(super) async fn append_entries(member: &Member, bursts: u64) {
 /// Proposes an entry without effect, and does not retry it.
 fn propose_once(member: &Member) {
     if let Some(node) = member.any_node() {
-        let proposal = async move { with_node!(node, node => node.handle().propose_no_op().await) };
+        let proposal = async move { with_node!(node, node => propose_no_op(node).await) };
         // The timeout drops the future after its first poll.
         member.host.spawn(async move { _ = timeout(Duration::ZERO, proposal).await });
     }

@@ -182,7 +182,8 @@ impl Nemesis {
         if has_variants && planned.time.is_multiple_of(5) {
             // A running member would soon replace a corrupt snapshot.
             self.flip_random_bit(planned, member, "snapshot-");
-        } else {
+        } else if !Excuse::OutdatedSyncPoint.applies_if(calls::is_sync_point_outdated(member.node))
+        {
             corrupt_newest_segment(&member.disk(), &mut self.random.borrow_mut());
         }
 

@@ -4,6 +4,7 @@ use super::{Nemesis, Planned};
 use crate::common::schedule::actions::AnyAction;
 use crate::common::schedule::deviation;
 use crate::node_sim::context::conditions::{uses_databases, uses_store};
+use crate::node_sim::context::timeline;
 use crate::node_sim::context::wait_until;
 use crate::node_sim::schedule::{Action, Class};
 use crate::node_sim::world::disk_faults::has_procedure;
@@ -70,6 +71,7 @@ impl Nemesis {
             }
             (Action::IsolateIsland { .. }, _) => deviation::NO_LINK,
             _ if action.class() == Class::Link => "the members have no connection",
+            (Action::Freeze {}, _) => "an outage or an unsteady fault does not end",
             (Action::Campaign { .. }, _) => deviation::NOT_RUNNING,
             _ if action.class() == Class::Operator && self.is_operating.get() => {
                 "another change of the members is in progress"
@@ -88,8 +90,8 @@ impl Nemesis {
     /// Reports the faults of an outage that can't begin at its time.
     pub(super) fn report_if_late(&self, faults: &[Planned]) {
         for fault in faults {
-            let latest = Duration::from_micros(fault.time) + 2 * TIMER_RESOLUTION;
-            if self.transient_faults.get() > 0 || self.started.elapsed() > latest {
+            let delay = timeline::due(self.started, fault.time).elapsed();
+            if self.transient_faults.get() > 0 || delay > 2 * TIMER_RESOLUTION {
                 fault.deviate(deviation::OUTAGE_IS_LATE);
             }
         }

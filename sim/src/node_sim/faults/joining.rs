@@ -10,6 +10,7 @@ use crate::node_sim::context::{configurations, wait_until};
 use crate::node_sim::world::any_node::with_node;
 use crate::node_sim::world::member::Member;
 use crate::node_sim::world::process::Invitation;
+use crate::node_sim::world::requests::request;
 use holm_raft_core::MemberRole;
 use holm_runtime::join::{JoinError, TicketKind, join};
 use holm_runtime::members::{Change, Promotion};
@@ -101,10 +102,11 @@ impl Nemesis {
         let issued_at_index = configurations::latest_committed().index;
         let issuer = self.any_node()?;
         let id = Some(node);
-        let ticket = with_node!(issuer, issuer => match votes {
-            _ if is_witness(node) => issuer.invite_as(TicketKind::Witness, id, TICKET_TTL).await,
-            Promotion::OnceCaughtUp => issuer.invite(id, TICKET_TTL).await,
-            Promotion::WhenPromoted => issuer.invite_as(TicketKind::Learner, id, TICKET_TTL).await,
+        let is_for_witness = is_witness(node);
+        let ticket = with_node!(issuer, node => match votes {
+            _ if is_for_witness => request!(once node.invite_as(TicketKind::Witness, id, TICKET_TTL)).await,
+            Promotion::OnceCaughtUp => request!(once node.invite(id, TICKET_TTL)).await,
+            Promotion::WhenPromoted => request!(once node.invite_as(TicketKind::Learner, id, TICKET_TTL)).await,
         });
 
         match ticket {

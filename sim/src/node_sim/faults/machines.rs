@@ -47,8 +47,8 @@ impl Nemesis {
             }
             Action::PowerCutAtTerm { .. } => {
                 // Provoke a new term, and cut the power while the member is persisting that term.
-                if let Some(node) = self.any_node() {
-                    madsim::task::spawn_local(async move { node.transfer(None).await });
+                if let Some(contact) = self.any_node() {
+                    madsim::task::spawn_local(async move { contact.transfer(None).await });
                 }
                 if timeout(NEW_TERM_TIMEOUT, wait_for_next_term(member.node)).await.is_ok() {
                     self.disrupt(planned, member, ProcessFault::PowerCut).await;

@@ -10,6 +10,7 @@ use crate::node_sim::context::conditions::is_witness;
 use crate::node_sim::context::configurations;
 use crate::node_sim::context::configurations::{Configuration, ConfiguredMember};
 use crate::node_sim::context::findings::{count_event, ensure, has_violation, trace_note};
+use crate::node_sim::context::timeline;
 use crate::node_sim::schedule::Action;
 use crate::node_sim::world::any_node::AnyNode;
 use crate::node_sim::world::any_node::with_node;
@@ -79,10 +80,10 @@ impl Nemesis {
 
     /// Transfers leadership to `member` through a random node, and checks the reported leader.
     async fn transfer(&self, planned: &Planned, member: u64) {
-        let Some(node) = self.any_node() else { return };
+        let Some(contact) = self.any_node() else { return };
 
         planned.record_begin();
-        let result = node.transfer(Some(member)).await;
+        let result = contact.transfer(Some(member)).await;
         trace_note(|| format!("transfer to {member}: {}", describe(&result)));
         if let Err(error) = &result {
             planned.deviate(error);
@@ -129,8 +130,8 @@ impl Nemesis {
 
     /// Requests a membership change from a node. If the outcome is unknown, waits until the change
     /// can no longer take effect.
-    async fn request_change(&self, node: &AnyNode, change: Change) -> ChangeResult {
-        let result = node.change_members(change.clone(), None).await;
+    async fn request_change(&self, contact: &AnyNode, change: Change) -> ChangeResult {
+        let result = contact.change_members(change.clone(), None).await;
         trace_note(|| format!("{change:?}: {}", describe(&result)));
 
         match result {
@@ -249,6 +250,7 @@ impl Nemesis {
     pub(crate) async fn readmit_members(self) {
         while !has_violation() {
             sleep(POLL_INTERVAL.max(self.plan.sample_interval())).await;
+            timeline::wait_while_frozen().await;
             let configuration = configurations::latest_committed();
             for member in self.members.iter() {
                 // A member that has lost its disk runs as a new incarnation, while the

@@ -13,11 +13,13 @@ use crate::node_sim::checkers::protocol;
 use crate::node_sim::checkers::reachability::Route;
 use crate::node_sim::context::conditions::{is_witness, uses_databases};
 use crate::node_sim::context::findings::{count_event, has_violation, now, report};
+use crate::node_sim::context::timeline;
 use crate::node_sim::context::{cluster, configurations, wait_until};
 use crate::node_sim::schedule::Class;
 use crate::node_sim::world::any_node::with_node;
 use crate::node_sim::world::disk_faults::{has_fault, was_full};
 use crate::node_sim::world::member::{Member, configured};
+use crate::node_sim::world::requests::{propose_no_op, request};
 use holm_runtime::Role;
 use holm_runtime::handle::NodeInternals;
 use madsim::task::{JoinHandle, spawn_local};
@@ -59,6 +61,7 @@ impl Nemesis {
             && wait_until(REDUNDANCY_TIMEOUT, POLL_INTERVAL / 10, || self.is_redundant()).await
             && self.transient_faults.get() == 0;
 
+        timeline::wait_while_frozen().await;
         self.is_in_outage.set(true);
 
         // The plan can't know which member leads at this time.
@@ -241,7 +244,7 @@ impl Nemesis {
             if let Some(node) = self.member(member).and_then(Member::any_node)
                 && with_node!(node, node => {
                     let node = node.with_request_timeout(PROBE_TIMEOUT);
-                    node.handle().propose_no_op().await.is_ok() && node.read(|_| ()).await.is_ok()
+                    propose_no_op(&node).await.is_ok() && request!(patient node.read(|_| ())).await.is_ok()
                 })
             {
                 return;

@@ -50,7 +50,8 @@ impl Nemesis {
     /// Picks one of the plan's operator actions, or a transfer to the member that `fault` affects.
     fn choose_operator_action(&self, fault: &Planned) -> Option<Planned> {
         let is_eligible = |step: &&Step| {
-            step.action.class() == Class::Operator && !matches!(step.action, Action::Restore { .. })
+            step.action.class() == Class::Operator
+                && !matches!(step.action, Action::Restore { .. } | Action::Freeze {})
         };
         let planned = self.plan.steps.iter().map(|(_, step)| step).filter(is_eligible).cloned();
         let affected = self.target(fault).map(|member| Action::Transfer { member: member.node });

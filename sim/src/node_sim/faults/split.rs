@@ -15,6 +15,7 @@ use crate::node_sim::workloads::clients::tolerate;
 use crate::node_sim::world::any_node::{AnyNode, with_node};
 use crate::node_sim::world::disk_faults::{DiskFault, has_procedure};
 use crate::node_sim::world::member::{Member, configured};
+use crate::node_sim::world::requests::request;
 use crate::node_sim::world::separate;
 use holm_runtime::handle::NodeInternals;
 use holm_runtime::{Backup, Consistency, Error, ReadOptions, Role, Status};
@@ -76,7 +77,9 @@ impl Nemesis {
         let limit = Duration::from_micros(self.plan.settings.request_timeout);
         let id = node.status().borrow().node;
 
-        match with_node!(node, node => timeout(limit, node.backup(options)).await).ok()? {
+        match with_node!(node, node => timeout(limit, request!(patient node.backup(options))).await)
+            .ok()?
+        {
             Err(Error::Write(_)) if Excuse::DatabaseNotSaved.applies_if(uses_databases()) => None,
             result => tolerate(id, result),
         }

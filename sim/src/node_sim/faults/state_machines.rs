@@ -18,6 +18,7 @@ use crate::node_sim::context::{RunState, cluster, configurations, wait_until};
 use crate::node_sim::schedule::StateFault;
 use crate::node_sim::world::any_node::with_node;
 use crate::node_sim::world::member::{Member, configured};
+use crate::node_sim::world::requests::request;
 use holm_runtime::StateProblem;
 use holm_wal::Snapshots;
 use std::time::Duration;
@@ -225,7 +226,7 @@ async fn check_snapshot_ends_if_stalled(member: &Member) {
     };
     let Some(node) = member.any_node().filter(|_| is_stalled()) else { return };
 
-    let snapshot = async move { with_node!(node, node => node.snapshot().await) };
+    let snapshot = async move { with_node!(node, node => request!(patient node.snapshot()).await) };
     let is_waiting = tokio::select! {
         biased;
         _ = snapshot => false,

@@ -1,4 +1,4 @@
-//! Copies the members' log lines into the trace, and counts warnings. No checker reads a text.
+//! Copies the members' log lines into the trace, and counts them. No checker reads a text.
 
 use crate::node_sim::context::activity::{self, Activity};
 use crate::node_sim::context::findings::trace_event;
@@ -44,6 +44,9 @@ impl Subscriber for Capture {
             return;
         }
 
+        if *event.metadata().level() <= Level::INFO {
+            activity::record(current_member(), Activity::LogLine);
+        }
         if matches!(*event.metadata().level(), Level::WARN | Level::ERROR) {
             activity::record(current_member(), Activity::Warning);
         }

@@ -27,6 +27,7 @@ use crate::node_sim::world::member::{Member, configured};
 use crate::node_sim::world::power_cuts;
 use crate::node_sim::world::process::ROLLBACK_STOPS;
 use crate::node_sim::world::register::{Change, Command, Register};
+use crate::node_sim::world::requests::request;
 use bytes::Bytes;
 use holm_runtime::{MemberStatus, Node, Role};
 use std::ops::Range;
@@ -172,7 +173,7 @@ async fn roll_back(
     sleep(timeout(nemesis) / 4).await;
     for node in quorum.iter().filter_map(|member| member.running()) {
         let node = node.with_request_timeout(read_timeout(nemesis));
-        if node.read(has_lost_commands).await.ok() == Some(false) {
+        if request!(patient node.read(has_lost_commands)).await.ok() == Some(false) {
             let node = node.id();
             let reverted = reverted.node;
             let detector = detector.node;
@@ -277,7 +278,7 @@ async fn diverge(nemesis: &Nemesis, members: &[&Member], random: &mut Random) ->
         sleep(poll_interval(nemesis)).await;
         let Some(node) = survivor.running() else { continue };
         let node = node.with_request_timeout(read_timeout(nemesis));
-        if node.read(has_lost_commands).await.ok() == Some(true) {
+        if request!(patient node.read(has_lost_commands)).await.ok() == Some(true) {
             return failure("serves a read from the lost history");
         }
     }
@@ -321,7 +322,8 @@ async fn write(
 
     let mut last = 0;
     for number in numbers {
-        let result = node.propose(Command::new(CLIENT, number, 0, Change::Put(0))).await;
+        let result =
+            request!(patient node.propose(Command::new(CLIENT, number, 0, Change::Put(0)))).await;
         last = tolerate(node.id(), result).ok_or(Excused(Excuse::UnknownOutcome))?.index.0;
     }
     Ok(last)
@@ -349,7 +351,7 @@ fn require_contact(
 
 async fn compact(members: &[&Member]) {
     for node in members.iter().filter_map(|member| member.running()) {
-        _ = node.snapshot().await;
+        _ = request!(patient node.snapshot()).await;
     }
 }
 

@@ -9,9 +9,9 @@ use crate::node_sim::context::conditions::is_witness;
 use crate::node_sim::context::findings::{has_violation, now, report, trace_note};
 use crate::node_sim::context::{configurations, wait_until};
 use crate::node_sim::faults::Nemesis;
+use crate::node_sim::truth::Truth;
 use crate::node_sim::world::any_node::with_node;
 use crate::node_sim::world::member::{Member, configured};
-use crate::node_sim::world::process::DURABLE;
 use std::collections::BTreeSet;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
@@ -20,7 +20,6 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 const LIVENESS: &str = "liveness";
 const ROUTES_CORRECT: &str = "status shows actual routes";
-const NO_DUPLICATE_PROCESS: &str = "no member runs twice";
 
 impl Nemesis {
     /// Ends all faults and checks that the cluster recovers: first without the links that the
@@ -52,7 +51,6 @@ impl Nemesis {
 
         self.check_liveness().await;
         self.check_routes().await;
-        self.check_refusals();
     }
 
     /// Whether the links keep a member that has lost its database from the source of a copy.
@@ -63,21 +61,6 @@ impl Nemesis {
                 graph.contains(source) && graph.route(member.node, source) != Route::None
             })
         })
-    }
-
-    /// Checks that no member refused a peer for running on an older copy of its disk, or for
-    /// running in two processes at once. Restarts, delayed frames and duplicated frames must not
-    /// trigger those refusals.
-    fn check_refusals(&self) {
-        for member in self.members.iter() {
-            let refused = member.status().map(|status| status.refused).unwrap_or_default();
-            for (reason, checker) in [("older_copy", DURABLE), ("runs_twice", NO_DUPLICATE_PROCESS)]
-            {
-                if refused.contains_key(reason) {
-                    report!(checker, "member {} refused another: {reason}", member.node);
-                }
-            }
-        }
     }
 
     pub(crate) fn recovery_timeout(&self) -> Duration {
@@ -208,39 +191,12 @@ impl Nemesis {
             return Some(format!("member {member_id} is down"));
         };
 
-        let others = self.members.iter().map(|other| other.node);
-        let others = others.filter(|other| *other != member_id && reachability.contains(*other));
-        others.into_iter().find_map(|other| {
-            let peer = status.members.iter().find(|peer| peer.node == other);
-            // `reached` is the reported route, as text.
-            let reported = peer.map_or("nothing", |peer| &*peer.reached);
-            let route = reachability.route(member_id, other);
-            let is_correct = match &route {
-                // The status lists the configuration in the member's own log, which lacks those
-                // that joined after the member lost contact with the leader.
-                _ if peer.is_none() => !configurations::is_in_log(member_id, other),
-                // A direct link is reported as "direct" by the dialler, and as "inbound" by the
-                // other end.
-                Route::Direct if reported == "direct" => self.net.has_dialled(member_id, other),
-                Route::Direct => reported == "inbound" && self.net.has_dialled(other, member_id),
-                Route::Via(first_hops) => {
-                    first_hops.iter().any(|next| reported == format!("via {next}"))
-                }
-                Route::None => reported == "not connected",
-            };
-
-            if is_correct {
-                return None;
-            }
-
-            let route = match route {
-                Route::Direct => "a direct link".to_owned(),
-                Route::Via(hops) => format!("a route via {}", describe::alternatives(hops)),
-                Route::None => "no route".to_owned(),
-            };
-            Some(format!(
-                "member {member_id} reports `{reported}` for member {other}, instead of {route}"
-            ))
+        let truth = Truth::new(&self.plan, &self.net, &self.members, &|| None);
+        let mut peers = status.members.iter().filter(|peer| reachability.contains(peer.node));
+        peers.find_map(|peer| {
+            let fact = truth.compare_route(member_id, peer, Some(reachability)).err()?;
+            let (reported, other) = (&peer.reached, peer.node);
+            Some(format!("member {member_id} reports `{reported}` for member {other}, but {fact}"))
         })
     }
 }

@@ -3,13 +3,14 @@
 //! Invariant: once the faults have ended, a cluster with a witness becomes redundant.
 
 use crate::common::excuse::Excuse;
-use crate::node_sim::checkers::reachability::Reachability;
 use crate::node_sim::context::findings::{Findings, action_count, event_count, report, trace_note};
 use crate::node_sim::context::{RunState, cluster, configurations, wait_until};
 use crate::node_sim::faults::Nemesis;
 use crate::node_sim::schedule::Plan;
+use crate::node_sim::truth::Truth;
 use crate::node_sim::world::member::Member;
 use crate::node_sim::world::register::{Change, Command};
+use crate::node_sim::world::requests::request;
 use holm_runtime::{ProposeOptions, Role};
 use std::time::Duration;
 
@@ -34,21 +35,15 @@ impl Nemesis {
 
         // The leader may lose power, and then never responds.
         let timeout = self.members[0].request_timeout();
-        let result = tokio::time::timeout(timeout, node.propose_with(command, options)).await;
+        let result =
+            tokio::time::timeout(timeout, request!(patient node.propose_with(command, options)))
+                .await;
         matches!(result, Ok(Ok(_)))
     }
 
     /// Returns whether the plan's links connect a quorum without the members in `lost`.
     pub(super) fn has_quorum_after(&self, lost: &[u64]) -> bool {
-        let configuration = configurations::latest_committed();
-        let remains = |node| configuration.member(node).is_some() && !lost.contains(&node);
-        let links = self.plan.linked_pairs().into_iter();
-        let remaining = Reachability::new(&self.plan.layout(), links, remains);
-        let Some(connected) = remaining.quorum(&configuration.voters()) else { return false };
-
-        configurations::in_force().iter().all(|configuration| {
-            configuration.has_quorum(|member| connected.contains(&member.node))
-        })
+        Truth::new(&self.plan, &self.net, &self.members, &|| None).has_quorum_without(lost)
     }
 }
 

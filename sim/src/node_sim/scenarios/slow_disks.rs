@@ -10,6 +10,7 @@ use crate::node_sim::context::findings::{count_event, report};
 use crate::node_sim::context::{cluster, configurations, wait_until};
 use crate::node_sim::faults::Nemesis;
 use crate::node_sim::schedule::{Plan, streams};
+use crate::node_sim::truth::{self, Truth};
 use crate::node_sim::workloads::load::{Load, Request};
 use crate::node_sim::world::disk_faults::{set_sync_time, sync_time};
 use crate::node_sim::world::host::ProcessFault;
@@ -94,6 +95,19 @@ impl Nemesis {
         leader.host.restart();
         wait_until(OPERATION_TIMEOUT, POLL_INTERVAL, || leader.is_formed()).await;
         self.require_progress("after the former leader's restart").await;
+    }
+
+    /// Checks that the members report their sync times, and no stall, until the task is aborted.
+    async fn monitor_working_disks(self) {
+        let truth = Truth::new(&self.plan, &self.net, &self.members, &|| None);
+        loop {
+            for member in configured(&self.members) {
+                if let Err(difference) = truth.compare_slow_disk(member) {
+                    return report!(truth::NAME, "at member {}, {difference}", member.node);
+                }
+            }
+            sleep(POLL_INTERVAL).await;
+        }
     }
 
     /// Writes and reads at every data member.

@@ -17,6 +17,7 @@ use crate::node_sim::context::{limits, wait_until};
 use crate::node_sim::faults::Nemesis;
 use crate::node_sim::world::member::{Member, configured};
 use crate::node_sim::world::register::{Change, Command};
+use crate::node_sim::world::requests::request;
 use holm_raft_core::limit::Limit;
 use holm_runtime::{Error, ReadOptions};
 use std::ops::RangeInclusive;
@@ -73,16 +74,18 @@ async fn check_light_load(members: &[Member]) {
         for node in configured(members).filter_map(Member::running) {
             number += 1;
             let command = Command::new(CLIENT, number, 0, Change::Put(number));
-            check_request(node.id(), "a proposal", node.propose(command)).await;
-            check_request(node.id(), "a read", node.read(|_| ())).await;
-            check_request(node.id(), "a lease read", node.read_lease(|_| ())).await;
+            check_request(node.id(), "a proposal", request!(patient node.propose(command))).await;
+            check_request(node.id(), "a read", request!(patient node.read(|_| ()))).await;
+            check_request(node.id(), "a lease read", request!(patient node.read_lease(|_| ())))
+                .await;
         }
     }
 
     // These have budgets of their own, which the earlier workloads must have released.
     for node in configured(members).filter_map(Member::running) {
         check_request(node.id(), "a watch", async { node.watch(|_| Some(())) }).await;
-        check_request(node.id(), "a backup", node.backup(ReadOptions::default())).await;
+        check_request(node.id(), "a backup", request!(patient node.backup(ReadOptions::default())))
+            .await;
     }
 
     let elapsed = started_at.elapsed();

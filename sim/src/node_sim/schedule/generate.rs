@@ -1,11 +1,12 @@
-//! Generates a plan from a seed. Following *swarm testing* (Groce et al. 2012), each seed disables
-//! some kinds of faults, so that the remaining kinds interact more often.
+//! Generates a plan from a seed: a cluster, its faults, and then a few [`features`], whose requests
+//! meet the faults. Following *swarm testing* (Groce et al. 2012), each seed omits most features
+//! and some kinds of faults, so that the remaining ones interact more often.
 
-mod calls;
 mod faults;
-pub(super) mod features;
+mod features;
 mod flaky_disks;
 mod overlaps;
+mod procedures;
 mod requests;
 mod retries;
 pub(super) mod short;
@@ -16,7 +17,7 @@ use crate::common::random::Random;
 use crate::common::schedule::{Mode, has_witness};
 use crate::node_sim::schedule::Action;
 use faults::{random_faults, state_faults};
-use requests::{random_requests, service_requests};
+use features::State;
 use std::ops::RangeInclusive;
 
 /// Actions, each with its time in microseconds.
@@ -71,26 +72,56 @@ impl Plan {
         }
 
         plan.extend(random_faults(&plan, &links, mode, random));
-        plan.extend(random_requests(&plan, mode, random));
-        if mode == Mode::Within {
-            plan.extend(service_requests(&plan));
-            plan.add_corruptions_and_crashes(random);
-            if let Some(witness) = plan.witness() {
-                plan.add_site_failures(witness);
-            }
-            plan.vary_distance();
-            plan.add_start_on_full_disk();
-            plan.add_unnoticed_replacement();
-            plan.add_outages();
-            plan.add_calls();
-            plan.extend(state_faults(&plan));
+        if mode != Mode::Within {
+            return plan.with_requests(State::Registers, &[]).completed();
         }
 
-        for (_, step) in &mut plan.steps {
+        let (state, features) = features::draw(random);
+        plan.add_corruptions_and_crashes(random);
+        plan.add_site_failures();
+
+        // The closing scenario of a wide-area plan needs registers.
+        if state == State::Registers {
+            plan.vary_distance();
+        }
+        plan.add_start_on_full_disk();
+        plan.add_unnoticed_replacement();
+        plan.add_outages();
+        plan.add_flaky_disks();
+        plan.extend(state_faults(&plan, state));
+
+        plan.settings.related_limits = random.one_in(2);
+        plan.settings.older_builds = random.one_in(3);
+        plan.settings.faults_during_formation = random.one_in(8);
+        plan.settings.varied_timeouts = random.one_in(2);
+        plan.settings.batchers = random.one_in(3);
+
+        // These faults attach to the steps of the features too.
+        let mut plan = plan.with_requests(state, &features);
+        plan.add_overlapping_faults(random);
+        if random.one_in(5) {
+            plan.add_failures_and_retries(random);
+        }
+        if random.one_in(2) {
+            plan.add_freeze(random);
+        }
+        plan.completed()
+    }
+
+    fn completed(mut self) -> Self {
+        self.settings.adversarial_databases = self.uses_databases();
+        let witness = self.witness();
+        for (_, step) in &mut self.steps {
+            // A witness is never a learner for good.
+            if let Action::AddLearner { member } = step.action
+                && witness == Some(member)
+            {
+                step.action = Action::Add { member };
+            }
             step.normalize();
         }
-        plan.steps.sort();
-        plan
+        self.steps.sort();
+        self
     }
 
     /// Generates the settings, the topology and the clocks of a plan that has no actions yet.
@@ -114,34 +145,6 @@ impl Plan {
         }
 
         Self { settings, places, closed, qualities: Vec::new(), steps: Vec::new() }
-    }
-
-    /// Adds the optional conditions and features that the seed selects, with their steps.
-    pub(crate) fn with_random_conditions(mut self) -> Self {
-        if self.settings.mode != Mode::Within {
-            return self;
-        }
-
-        let random = &mut Random::new(self.settings.seed, streams::CONDITIONS);
-        self.settings.related_limits = random.one_in(2);
-        self.settings.adversarial_databases = self.uses_databases();
-        self.settings.older_builds = random.one_in(3);
-        self.settings.faults_during_formation = random.one_in(8);
-        self.settings.varied_timeouts = random.one_in(2);
-
-        self.settings.batchers = Random::new(self.settings.seed, streams::BATCHERS).one_in(3);
-
-        self.add_random_features(random);
-        self.settings.faults_during_formation |= self.has_action("restore");
-        self.add_overlapping_faults(random);
-
-        let random = &mut Random::new(self.settings.seed, streams::RETRIES_AND_SCARCITY);
-        if random.one_in(5) {
-            self.add_failures_and_retries(random);
-        }
-        self.add_flaky_disks();
-        self.steps.sort();
-        self
     }
 
     /// Gives most plans longer ticks, because most events of a run with the default timers are idle

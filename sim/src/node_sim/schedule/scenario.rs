@@ -45,7 +45,7 @@ impl Plan {
     /// Returns the plan that a sweep runs for a seed: that of a scenario, or else a mixed one.
     pub(crate) fn for_seed(seed: u64, mode: Mode) -> Self {
         if mode != Mode::Within || seed % SEED_PERIOD != SEED_PERIOD - 1 {
-            return Self::generate(seed, mode).with_random_conditions();
+            return Self::generate(seed, mode);
         }
 
         let turn = seed / SEED_PERIOD % ROTATION.len() as u64;

@@ -36,7 +36,7 @@ settings! {
     older_builds: bool = false;
     /// Whether time 0 is the founders' start, instead of the end of the formation.
     faults_during_formation: bool = false;
-    /// Whether clients draw a timeout for half of their reads and writes.
+    /// Whether clients draw a timeout for half of their requests, and cancel or repeat some.
     varied_timeouts: bool = false;
     /// Whether `pipeline` proposes `count` bursts of five commands through a `Batcher`.
     batchers: bool = false;

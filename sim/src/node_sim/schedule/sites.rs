@@ -2,7 +2,7 @@
 //! the witness, and often none from each other.
 
 use super::topologies::Shape;
-use super::{Plan, Step, Voters, streams};
+use super::{Plan, Voters, streams};
 use crate::common::random::Random;
 use crate::common::schedule::Site;
 use crate::node_sim::schedule::Action;
@@ -62,21 +62,13 @@ impl Plan {
     }
 
     /// Schedules the addition of a witness that is no founder, and power cuts of whole islands.
-    /// Turns the witness's random `join` and `add-learner` actions into plain additions.
-    pub(crate) fn add_site_failures(&mut self, witness: u64) {
+    pub(crate) fn add_site_failures(&mut self) {
         const ADDITION_MICROS_MAX: u64 = 1_000_000;
         const DOWNTIME_MICROS: RangeInclusive<u64> = 200_000..=1_500_000;
         const GAP_MICROS_MAX: u64 = 1_000_000;
 
+        let Some(witness) = self.witness() else { return };
         let random = &mut Random::new(self.settings.seed, streams::SITE_FAILURES);
-
-        for (_, Step { action, .. }) in &mut self.steps {
-            if let Action::Join { member } | Action::AddLearner { member } = *action
-                && member == witness
-            {
-                *action = Action::Add { member };
-            }
-        }
 
         if witness > self.founders() {
             let by_ticket = self.settings.seed % 2 == 1;

@@ -9,7 +9,7 @@
 pub(crate) use during_run::*;
 
 pub(crate) const PLAN: u64 = 5;
-pub(crate) const SERVICE_REQUESTS: u64 = 8;
+pub(crate) const REQUESTS: u64 = 8;
 pub(crate) const HAS_WITNESS: u64 = 19;
 pub(crate) const USES_DATABASES: u64 = 40;
 pub(crate) const WIDE_AREA: u64 = 41;
@@ -23,11 +23,8 @@ pub(crate) const CONDITIONS: u64 = 770;
 pub(crate) const OUTAGES: u64 = 54;
 pub(crate) const HAS_FEW_FAULTS: u64 = 55;
 pub(crate) const HAS_SPARE_MACHINE: u64 = 57;
-pub(crate) const CALLS: u64 = 60;
 pub(crate) const STATE_FAULTS: u64 = 80;
-pub(crate) const RETRIES_AND_SCARCITY: u64 = 90;
 pub(crate) const ENUMERATION: u64 = 91;
-pub(crate) const BATCHERS: u64 = 95;
 pub(crate) const LOST_FILES: u64 = 96;
 pub(crate) const FLAKY_DISKS: u64 = 98;
 pub(crate) const COURIER_PLAN: u64 = 201;
@@ -58,7 +55,7 @@ mod during_run {
     pub(crate) const LIFETIMES: u64 = 70;
     pub(crate) const OPERATOR_MISTAKES: u64 = 81;
     pub(crate) const FAILING_CALLS: u64 = 92;
-    pub(crate) const CLOSING_COMPARISON: u64 = 93;
+    pub(crate) const CALLERS: u64 = 93;
     pub(crate) const REWINDS: u64 = 94;
     pub(crate) const SLOW_DISKS: u64 = 97;
     pub(crate) const INJECTOR_BASE: u64 = 100;

@@ -4,18 +4,15 @@
 
 use super::{Plan, Quality, Step, streams};
 use crate::common::random::Random;
-use crate::node_sim::schedule::Class;
 
 /// One in this many seeds is a wide-area plan.
 const SHARE: u64 = 8;
 /// The maximum round-trip time of a route through relays, in microseconds.
 const ROUTE_MICROS_MAX: u64 = 4_000_000;
-/// The factor by which the times of actions are stretched, and register requests are thinned out.
+/// The factor by which the times of actions are stretched.
 const STRETCH: u64 = 3;
 /// The socket buffer of a wide-area link. Urgent frames cannot overtake the bytes in the buffer.
 const BUFFER_BYTES: u64 = 256 << 10;
-/// The client numbers up to this one belong to the register workload.
-pub(crate) const REGISTER_CLIENTS: u64 = 4;
 
 /// The possible qualities of a wide-area link.
 const ROUND_TRIP_MICROS: [u64; 4] = [60_000, 300_000, 600_000, 2_000_000];
@@ -102,8 +99,8 @@ impl Plan {
         }
     }
 
-    /// Stretches the schedule and the checkers' timeouts, and thins out the register workload.
-    /// Longer ticks keep the run about as cheap as any other.
+    /// Stretches the schedule and the checkers' timeouts. Longer ticks keep the run about as
+    /// cheap as any other.
     fn stretch_schedule(&mut self) {
         let settings = &mut self.settings;
         settings.tick = 60_000;
@@ -114,17 +111,6 @@ impl Plan {
         settings.segment_bytes = 256 << 10;
         settings.snapshot_chunk_bytes = 4 << 10;
         settings.faults_end *= STRETCH;
-
-        let mut requests = 0;
-        self.steps.retain(|(_, Step { action, .. })| {
-            let is_register_request =
-                action.class() == Class::Client && action.field("client") <= Some(REGISTER_CLIENTS);
-            if !is_register_request {
-                return true;
-            }
-            requests += 1;
-            requests % STRETCH == 0
-        });
 
         for (time, Step { action, .. }) in &mut self.steps {
             *time *= STRETCH;

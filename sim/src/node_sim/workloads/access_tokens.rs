@@ -11,6 +11,7 @@ use crate::node_sim::checkers::revocations::revoked_at;
 use crate::node_sim::context::findings::{count_event, ensure};
 use crate::node_sim::schedule::call::{Call, REPETITIONS_MAX};
 use crate::node_sim::world::register::{Change, Command};
+use crate::node_sim::world::requests::request;
 use holm_runtime::Error;
 use holm_runtime::config::token::TokenHash;
 use holm_runtime::handle::{NodeInternals, with_client_token};
@@ -26,7 +27,7 @@ impl NodeClient {
     pub(crate) async fn revoke_access_token(&self, number: u64, call: Call) {
         let token = TokenHash::from_token(format!("{} {number}", self.id()).as_bytes());
         let revoke = async {
-            let Some(node) = self.member(call.at).running() else { return };
+            let Some(node) = self.connect(call.at) else { return };
             match node.handle().revoke_tokens([token].into()).await {
                 Ok(_) => count_event("access tokens revoked"),
                 // A member may run a release that is too old, or may never have been seen.
@@ -45,7 +46,7 @@ impl NodeClient {
             let command_number = number * REPETITIONS_MAX + position;
             let command = Command::new(self.id(), command_number, REGISTER, Change::Add(1));
             let id = command.id();
-            let proposal = with_client_token(Some(token), node.propose(command));
+            let proposal = with_client_token(Some(token), request!(once node.propose(command)));
 
             let result = track(member, id, proposal).await;
             let revocation = revoked_at(token.as_bytes());

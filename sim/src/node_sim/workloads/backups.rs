@@ -26,6 +26,7 @@ use crate::node_sim::world::any_node::{AnyNode, with_node};
 use crate::node_sim::world::database::Files;
 use crate::node_sim::world::host::CLUSTER_NAME;
 use crate::node_sim::world::register::{Command, Register};
+use crate::node_sim::world::requests::request;
 use crate::node_sim::world::single_member::{WallClock, restore_env, single_member_config};
 use holm_runtime::handle::NodeInternals;
 use holm_runtime::store::Store;
@@ -117,10 +118,10 @@ async fn take_backup<S: StateMachine>(
     choice: u64,
 ) -> Result<Backup, holm_runtime::Error> {
     if choice.is_multiple_of(2) {
-        return node.backup(options).await;
+        return request!(idempotent node.backup(options)).await;
     }
 
-    let (index, file) = node.backup_to(options, Vec::new()).await?;
+    let (index, file) = request!(idempotent node.backup_to(options, Vec::new())).await?;
     let problem = match Backup::read(file.into()) {
         Ok(backup) if backup.index() == index => return Ok(backup),
         Ok(backup) => format!("the file has index {}", backup.index()),
@@ -199,7 +200,7 @@ async fn restore_twice(
         });
         previous_epoch = epoch;
 
-        with_node!(node, node => node.shutdown().await);
+        with_node!(node, node => request!(patient node.shutdown()).await);
         highest = node.status().borrow().last;
     }
     Ok(())
@@ -215,7 +216,7 @@ async fn check_retry(node: &Node<Register>, first: &CompletedCommand) {
     }
 
     let options = ProposeOptions { key: key.clone().map(Into::into), timeout: None };
-    let retry = node.propose_with(command.clone(), options).await;
+    let retry = request!(idempotent node.propose_with(command.clone(), options.clone())).await;
     count_event("commands asked for again of a backup");
     let is_evicted = retry == Err(Error::ReplyLost) && !limits::retains_small_replies();
     ensure(
@@ -250,14 +251,14 @@ pub(super) async fn open_epoch(
 
     let (node, revision) = if uses_store() {
         let node = Node::open_with(config, env, Store::default()).await?;
-        let store = node.read(Store::clone).await?;
+        let store = request!(idempotent node.read(Store::clone)).await?;
         store::check_restored(&store, index)?;
         (AnyNode::Store(node), store.revision())
     } else {
         // A database keeps the commands that its log has lost to corruption.
         let expected = outcomes::count_up_to(index).max(database.open().applied());
         let node = Node::open_with(config, env, database.open()).await?;
-        let state = node.read(Register::clone).await?;
+        let state = request!(idempotent node.read(Register::clone)).await?;
         if state.applied() != expected {
             return Err(format!("{} commands are applied, not {expected}", state.applied()).into());
         }
@@ -266,8 +267,9 @@ pub(super) async fn open_epoch(
         (AnyNode::Registers(node), state.latest().revision())
     };
 
-    let term = with_node!(node, node => node.lead().await?.term());
-    let applied = with_node!(node, node => node.read_local(|_| ()).await?.index.0);
+    let term = with_node!(node, node => request!(patient node.lead()).await?.term());
+    let applied =
+        with_node!(node, node => request!(idempotent node.read_local(|_| ())).await?.index.0);
     for (checker, label, number) in [
         (UNIQUE_INDEXES, "index", applied),
         (UNIQUE_INDEXES, "revision", revision),
@@ -305,7 +307,7 @@ async fn check_credentials(node: &Node<Register>, index: u64, highest: u64) -> R
     ensure(valid == 0, CREDENTIALS, || format!("{valid} tickets of the old epoch are still valid"));
 
     if let Some(token) = tokens::first_token() {
-        let opener = node.sessions(tokens::options()).await?.opener();
+        let opener = request!(patient node.sessions(tokens::options())).await?.opener();
         ensure(opener.open::<u64>(&token).await.is_err(), CREDENTIALS, || {
             "a session of the old epoch is still valid".to_owned()
         });

@@ -9,11 +9,13 @@ use super::clients::{NodeClient, tolerate};
 use crate::common::excuse::Excuse;
 use crate::node_sim::checkers::log_time::time_at;
 use crate::node_sim::checkers::outcomes::{REPLY_MATCHES, track_batch};
+use crate::node_sim::context::conditions::is_exact;
 use crate::node_sim::context::findings::{count_event, ensure};
-use crate::node_sim::context::limits;
+use crate::node_sim::context::{cluster, limits};
 use crate::node_sim::schedule::BatchApi;
 use crate::node_sim::schedule::call::{Call, REPETITIONS_MAX};
 use crate::node_sim::world::register::{Change, Command, Register};
+use crate::node_sim::world::requests::request;
 use holm_runtime::{Applied, Error, Node, ProposeOptions};
 use std::time::Duration;
 use tokio::time::timeout;
@@ -27,7 +29,11 @@ impl NodeClient {
     /// Proposes a batch of `call.count` commands, and retries it if it has an idempotency key.
     /// `number`, the request's position in the schedule, keeps the commands' ids unique.
     pub(crate) async fn propose_batch(&self, number: u64, call: Call) {
-        let Some(node) = self.member(call.at).running() else { return };
+        // Only a leader gets a leadership.
+        let needs_leader =
+            matches!(call.api, BatchApi::Leadership | BatchApi::LeadershipIdempotent);
+        let leader = cluster::leader().filter(|_| needs_leader && !is_exact());
+        let Some(node) = self.connect(leader.unwrap_or(call.at)) else { return };
 
         let first_number = number * REPETITIONS_MAX;
         let command = |position| {
@@ -50,8 +56,7 @@ impl NodeClient {
                     self.retry_batch(call.at, commands, options, &applied).await;
                 }
             }
-            Err(Error::NotLeader { .. })
-                if matches!(api, BatchApi::Leadership | BatchApi::LeadershipIdempotent) => {}
+            Err(Error::NotLeader { .. }) if needs_leader => {}
             Err(error) => self.check_error(node.id(), &error),
         }
     }
@@ -66,7 +71,8 @@ impl NodeClient {
         first: &Applied<Vec<u64>>,
     ) {
         let Some(node) = self.member_after(member_id, 1).running() else { return };
-        let retry = node.propose_batch_with(commands.clone(), options).await;
+        let retry =
+            request!(idempotent node.propose_batch_with(commands.clone(), options.clone())).await;
         let Some(retry) = tolerate(node.id(), retry) else { return };
         count_event("batches retried");
 
@@ -89,17 +95,23 @@ async fn propose(
 ) -> Result<Applied<Vec<u64>>, Error> {
     let leadership = match api {
         BatchApi::Leadership | BatchApi::LeadershipIdempotent => {
-            timeout(LEAD_TIMEOUT, node.lead()).await.ok().and_then(Result::ok)
+            timeout(LEAD_TIMEOUT, request!(patient node.lead())).await.ok().and_then(Result::ok)
         }
         _ => None,
     };
 
     let session = node.client();
     match (leadership, options.key.is_some()) {
-        (Some(leadership), true) => leadership.propose_batch_with(commands, options).await,
-        (Some(leadership), false) => leadership.propose_batch(commands).await,
-        (None, true) => node.propose_batch_with(commands, options).await,
-        (None, false) if api == BatchApi::Session => session.propose_batch(commands).await,
-        (None, false) => node.propose_batch(commands).await,
+        (Some(leadership), true) => {
+            request!(once node, leadership.propose_batch_with(commands, options)).await
+        }
+        (Some(leadership), false) => request!(once node, leadership.propose_batch(commands)).await,
+        (None, true) => {
+            request!(idempotent node.propose_batch_with(commands.clone(), options.clone())).await
+        }
+        (None, false) if api == BatchApi::Session => {
+            request!(once node, session.propose_batch(commands)).await
+        }
+        (None, false) => request!(once node.propose_batch(commands)).await,
     }
 }

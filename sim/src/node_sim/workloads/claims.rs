@@ -24,6 +24,7 @@ use crate::node_sim::context::{RunState, limits};
 use crate::node_sim::schedule::streams;
 use crate::node_sim::world::member::{Member, configured};
 use crate::node_sim::world::register::{Change, Command, Register};
+use crate::node_sim::world::requests::request;
 use holm_raft_core::limit::Limit;
 use holm_runtime::handle::NodeInternals;
 use holm_runtime::rendezvous::{CLAIM_TIME_MIN, Claim, ClaimError, Fence};
@@ -88,7 +89,7 @@ impl NodeClient {
         duration: u64,
     ) {
         let member = self.member(member_id);
-        let Some(node) = member.running() else { return };
+        let Some(node) = self.connect(member.node) else { return };
         Claims::with(|claims| claims.keys.insert(key));
         let operation = self.trace_request("claim", key, ttl_millis, member_id);
 
@@ -209,7 +210,7 @@ impl Holder {
     /// Renews and releases a claim that `successor` has replaced. The renewal must be refused. If
     /// the release freed the key, `check_sole_owner` would find two owners.
     async fn use_superseded(&self, claim: Claim<Register>, successor: u64) {
-        match claim.renew().await {
+        match request!(once self.node, claim.renew()).await {
             Ok(()) => {
                 let member = self.member;
                 let key = self.key;
@@ -224,7 +225,7 @@ impl Holder {
             Err(error) => self.check_error(error),
         }
 
-        if let Err(error) = claim.release().await {
+        if let Err(error) = request!(once self.node, claim.release()).await {
             self.check_error(error);
         }
     }
@@ -268,6 +269,7 @@ impl Holder {
         /// `keep_alive` notices a jump of the clock only at its next check.
         const CHECK_DELAY_MAX: Duration = Duration::from_millis(252);
 
+        let node = self.node.clone();
         let mut expired_at = None;
         let work = async {
             while self.should_continue() {
@@ -284,7 +286,7 @@ impl Holder {
 
         tokio::select! {
             biased;
-            () = claim.keep_alive() => count_event("claims kept until they ended"),
+            () = request!(patient node, claim.keep_alive()) => count_event("claims kept until they ended"),
             () = work => {}
         }
     }
@@ -375,8 +377,11 @@ impl Holder {
             clock_ms: self.node.handle().clock().now(),
             remaining: claim.remaining(),
         };
-        let result =
-            if is_short { claim.renew_for(CLAIM_TIME_MIN).await } else { claim.renew().await };
+        let result = if is_short {
+            request!(once self.node, claim.renew_for(CLAIM_TIME_MIN)).await
+        } else {
+            request!(once self.node, claim.renew()).await
+        };
 
         match result {
             Ok(()) => {
@@ -391,7 +396,7 @@ impl Holder {
     /// Releases the claim, and checks that a fenced command with the released token is rejected.
     async fn release(&mut self, claim: Claim<Register>) {
         let fence = claim.fence().clone();
-        match claim.release().await {
+        match request!(once self.node, claim.release()).await {
             Ok(()) => {
                 count_event("claims released");
                 check_validity(fence.token, None);
@@ -422,10 +427,11 @@ impl Holder {
         let options = ProposeOptions { key, timeout: None };
 
         let is_refused_locally = claim.is_some_and(|claim| !claim.is_held());
+        let node = &self.node;
         let proposal = async {
             match claim.filter(|_| options.key.is_none()) {
-                Some(claim) => claim.propose(command).await,
-                None => self.node.propose_fenced(fence.clone(), command, options).await,
+                Some(claim) => request!(once node, claim.propose(command)).await,
+                None => request!(once node.propose_fenced(fence.clone(), command, options)).await,
             }
         };
 
@@ -457,7 +463,7 @@ async fn claim_checked(
         clock_ms: node.handle().clock().now(),
         remaining: Duration::ZERO,
     };
-    let result = node.claim(key_bytes(key), Duration::from_millis(ttl_ms)).await;
+    let result = request!(once node.claim(key_bytes(key), Duration::from_millis(ttl_ms))).await;
 
     match result {
         Ok(ref claim) => check_extension(node, claim, &start, ttl_ms),

@@ -20,22 +20,23 @@ use crate::node_sim::context::findings::deviate;
 use crate::node_sim::context::findings::{
     count_event, ensure, event_count, has_violation, now, report, trace_event,
 };
-use crate::node_sim::context::{cluster, configurations, limits, state_faults};
+use crate::node_sim::context::{cluster, configurations, limits, state_faults, timeline};
 use crate::node_sim::schedule::call::Call;
 use crate::node_sim::schedule::{Action, Plan, streams};
 use crate::node_sim::world::disk_faults::was_any_full;
 use crate::node_sim::world::member::Member;
 use crate::node_sim::world::register::{Change, Command, Register};
+use crate::node_sim::world::requests::{self, may_time_out, request};
 use crate::trace::TraceEvent as Line;
 use holm_raft_core::limit::Limit;
-use holm_runtime::handle::NodeInternals;
 use holm_runtime::{Applied, Error, Index, Node, ProposeOptions};
+use holm_sim_core::node_schedule::overlaps::{REQUESTS_PLANNED, REQUESTS_SENT};
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 use std::rc::Rc;
 use std::time::Duration;
-use tokio::time::{Instant, sleep, sleep_until};
+use tokio::time::{Instant, sleep};
 
 /// The target of this file's log lines, which is part of each seed's trace.
 const LOG_TARGET: &str = "holm_sim::node_sim::clients";
@@ -154,12 +155,15 @@ impl NodeClient {
 
     /// Sends the client's scheduled requests in order, until they are exhausted or the run ends.
     pub(crate) async fn run(self) {
+        for _ in &self.requests {
+            count_event(REQUESTS_PLANNED);
+        }
+
         let mut session = None;
         for (number, &index) in (0..).zip(&self.requests) {
             let (time, mut step) = self.plan.steps[index].clone();
-            let due = self.started + Duration::from_micros(time);
-            let is_late = number > 0 && Instant::now() > due;
-            sleep_until(due).await;
+            let is_late = number > 0 && Instant::now() > timeline::due(self.started, time);
+            timeline::wait_until_due(self.started, time).await;
             if !self.should_continue() {
                 return self.report_requests_from(index);
             }
@@ -172,8 +176,12 @@ impl NodeClient {
                 deviate(position, &step, deviation::CLIENT_IS_BUSY);
                 continue;
             }
-            if let Some(reason) = self.find_obstacle(index, &step.action) {
-                deviate(position, &step, reason);
+            if !self.plan.settings.exact {
+                step.action = self.redirect(step.action).await;
+            }
+            match self.find_obstacle(index, &step.action) {
+                Some(reason) => deviate(position, &step, reason),
+                None => count_event(REQUESTS_SENT),
             }
 
             match Call::of(&step.action) {
@@ -194,11 +202,24 @@ impl NodeClient {
         }
     }
 
+    /// Moves a request to the next member that can serve it. Waits while there is none.
+    async fn redirect(&self, action: Action) -> Action {
+        let Some(at) = action.field("at") else { return action };
+        while self.should_continue() {
+            let mut candidates = self.members_from(at, 0);
+            if let Some(member) = candidates.find(|member| can_serve(member, &action)) {
+                return action.with("at", member.node);
+            }
+            self.back_off().await;
+        }
+        action
+    }
+
     /// Returns the reason why the request in the plan's step `index` will not be sent.
     fn find_obstacle(&self, index: usize, action: &Action) -> Option<&'static str> {
         let at = action.field("at")?;
+        let other = self.member_after(at, action.field("offset").unwrap_or(0));
         let mut earlier = self.plan.steps[..index].iter();
-        let serves = |member: &Member| member.is_up() && !is_witness(member.node);
 
         match *action {
             // These move on to another member.
@@ -208,17 +229,9 @@ impl NodeClient {
             {
                 Some("no earlier step issues this ticket")
             }
-            Action::ShutDown { .. } => {
-                let member = self.member(at);
-                let is_possible =
-                    member.is_formed() && !member.host.is_reserved() && !member.is_in_memory();
-                (!is_possible).then_some("the member is down, or has a fault or no disk")
-            }
-            _ => {
-                let other = self.member_after(at, action.field("offset").unwrap_or(0));
-                (!serves(self.member(at)) || !serves(other))
-                    .then_some("a member is down, or is the witness")
-            }
+            _ if can_serve(self.member(at), action) && can_serve(other, action) => None,
+            Action::ShutDown { .. } => Some("the member is down, or has a fault or no disk"),
+            _ => Some("a member is down, or is the witness"),
         }
     }
 
@@ -234,11 +247,16 @@ impl NodeClient {
         !self.observations.stop.get() && !has_violation()
     }
 
+    pub(super) async fn back_off(&self) {
+        let pause = random_pause(&mut self.random.borrow_mut());
+        sleep(pause).await;
+        timeline::wait_while_frozen().await;
+    }
+
     /// Backs off, and returns the id of a random data member of the committed configuration for the
     /// next attempt.
     pub(crate) async fn back_off_and_pick_member(&self) -> u64 {
-        let pause = random_pause(&mut self.random.borrow_mut());
-        sleep(pause).await;
+        self.back_off().await;
 
         let members = configurations::latest_committed().members.into_iter();
         let serving: Vec<u64> =
@@ -283,16 +301,8 @@ impl NodeClient {
     }
 
     /// Returns a member's node, if it runs, with the timeout for the client's next request.
-    fn connect(&self, member: &Member) -> Option<Node<Register>> {
-        let node = member.running()?;
-        let settings = &self.plan.settings;
-        if !settings.varied_timeouts || self.random.borrow_mut().one_in(2) {
-            return Some(node);
-        }
-
-        let millis =
-            self.random.borrow_mut().logarithmic(1..=1 + settings.recovery_timeout / 2_000);
-        Some(node.with_request_timeout(Duration::from_millis(millis)))
+    pub(super) fn connect(&self, member_id: u64) -> Option<Node<Register>> {
+        self.member(member_id).running().map(requests::connect)
     }
 
     /// Builds this client's command with the sequence number `number`. A random amount of padding
@@ -315,10 +325,10 @@ impl NodeClient {
         let mut attempt = 0;
         while !has_violation() {
             let member = self.member(member_id);
-            if let Some(node) = self.connect(member) {
+            if let Some(node) = self.connect(member.node) {
                 let options = ProposeOptions { key: Some(key.clone().into()), timeout: None };
-                let proposal = node.propose_with(command.clone(), options);
-                match timed(&node, proposal).await {
+                match request!(idempotent node.propose_with(command.clone(), options.clone())).await
+                {
                     Ok(applied) => {
                         self.end_operation(operation, member.node, applied.reply);
                         check_acknowledged(&node, &command, &applied).await;
@@ -337,12 +347,12 @@ impl NodeClient {
 
     /// Sets a register with a plain proposal, which has no idempotency key and is never retried.
     pub(super) async fn propose_once(&self, number: u64, Call { kind, key, value, at, .. }: Call) {
-        let Some(node) = self.connect(self.member(at)) else { return };
+        let Some(node) = self.connect(at) else { return };
         let command = self.command(number, key, Change::Put(value));
         let request = Request { keyword: kind.keyword(), key, value, member_id: at };
         let operation = self.begin_operation(&request, command.change.operation(), None);
 
-        match outcomes::track(at, command.id(), timed(&node, node.propose(command))).await {
+        match outcomes::track(at, command.id(), request!(once node.propose(command))).await {
             Ok(applied) => {
                 count_event("plain proposals");
                 self.end_operation(operation, at, applied.reply);
@@ -365,10 +375,7 @@ impl NodeClient {
         let command = self.command(number, request.key, change);
         let (member, client) = match session {
             Some(session) => session,
-            None => {
-                let member = self.member(request.member_id);
-                (member.node, member.running()?.client())
-            }
+            None => (request.member_id, self.connect(request.member_id)?.client()),
         };
 
         let operation = self.begin_operation(
@@ -376,7 +383,7 @@ impl NodeClient {
             change.operation(),
             None,
         );
-        let result = client.propose(command.clone()).await;
+        let result = request!(once client.node(), client.propose(command.clone())).await;
         outcomes::check_result(member, command.id(), &result);
 
         match result {
@@ -407,10 +414,10 @@ impl NodeClient {
     /// as the latest commit, and is the state at the reported index.
     pub(super) async fn read_from_last_index(&self, member_id: u64) {
         let member = self.member(member_id);
-        let Some(node) = self.connect(member) else { return };
+        let Some(node) = self.connect(member.node) else { return };
 
         let min_index = log_time::last_index();
-        match timed(&node, node.read_from(Index(min_index), Register::applied)).await {
+        match request!(idempotent node.read_from(Index(min_index), Register::applied)).await {
             Ok(result) if result.index.0 < min_index => {
                 let client = self.id;
                 let member = member.node;
@@ -437,7 +444,7 @@ impl NodeClient {
     /// Performs one linearizable read or lease read, and records the result in the histories.
     pub(super) async fn read(&self, request: Request, method: ReadMethod) {
         let member = self.member(request.member_id);
-        let Some(node) = self.connect(member) else { return };
+        let Some(node) = self.connect(member.node) else { return };
         let is_lease_read = method == ReadMethod::Lease;
         let operation = self.begin_operation(&request, OperationKind::Read, Some(method));
 
@@ -447,13 +454,17 @@ impl NodeClient {
             (register.value(register_id), register.applied())
         };
         let read = async {
-            if is_lease_read { node.read_lease(query).await } else { node.read(query).await }
+            if is_lease_read {
+                request!(idempotent node.read_lease(query)).await
+            } else {
+                request!(idempotent node.read(query)).await
+            }
         };
 
         // The history reveals a stale read only if a missing write concerns the same register, so
         // also count the commands. A read without a handle in the history may be stale.
         let required = if operation.handle.is_some() { outcomes::count_up_to(u64::MAX) } else { 0 };
-        match timed(&node, read).await {
+        match read.await {
             Ok((value, applied)) => {
                 ensure(applied >= required, "linearizability", || {
                     format!("member {} reads {applied} of {required} earlier commands", node.id())
@@ -521,14 +532,29 @@ impl NodeClient {
         &self.members[index.min(self.members.len() - 1)]
     }
 
-    /// Returns the member whose id is `offset` higher than `member_id`, wrapping around.
+    /// Returns all members, from the one whose id is `offset` higher than `member_id`.
+    fn members_from(&self, member_id: u64, offset: u64) -> impl Iterator<Item = &Member> {
+        let count = self.members.len() as u64;
+        (offset..offset + count)
+            .map(move |offset| self.member((member_id - 1 + offset) % count + 1))
+    }
+
+    /// Returns the member whose id is `offset` higher than `member_id`, wrapping around. An inexact
+    /// plan passes over the members that serve no requests.
     pub(crate) fn member_after(&self, member_id: u64, offset: u64) -> &Member {
-        self.member((member_id - 1 + offset) % self.members.len() as u64 + 1)
+        let is_eligible =
+            |member: &&Member| self.plan.settings.exact || member.any_node().is_some();
+        self.members_from(member_id, offset).find(is_eligible).unwrap_or(self.member(member_id))
     }
 
     pub(crate) fn check_error(&self, member: u64, error: &Error) {
         check_error(self.id, member, error);
     }
+}
+
+fn can_serve(member: &Member, action: &Action) -> bool {
+    let may_stop = || member.is_formed() && !member.host.is_reserved() && !member.is_in_memory();
+    member.any_node().is_some() && (!matches!(action, Action::ShutDown { .. }) || may_stop())
 }
 
 /// Returns a pause between two attempts. Pauses grow during a run, which keeps long faults cheap.
@@ -549,45 +575,17 @@ async fn check_acknowledged(node: &Node<Register>, command: &Command, applied: &
         outcomes::check_result(node.id(), id, &Ok::<_, Error>(applied.clone()));
     }
 
-    let read = node.read_local(move |state| state.has_applied(id.client, id.number)).await;
+    let read =
+        request!(idempotent node.read_local(move |state| state.has_applied(id.client, id.number)))
+            .await;
     ensure(tolerate(node.id(), read).is_none_or(|read| read.value), "read your writes", || {
         format!("member {} lacks entry {}, which it has acknowledged", node.id(), applied.index)
     });
 }
 
-/// Awaits a request outside the members' machines. The request must end by the handle's timeout,
-/// and must not fail with `Unavailable` earlier.
-pub(super) async fn timed<T>(
-    node: &Node<Register>,
-    request: impl Future<Output = Result<T, Error>>,
-) -> Result<T, Error> {
-    const TIMER_RESOLUTION: Duration = Duration::from_millis(3);
-
-    let start = Instant::now();
-    let reading = node.handle().clock().now();
-    let timeout = node.handle().default_timeout();
-    let result = request.await;
-    let elapsed = start.elapsed();
-
-    // The member may also measure the timeout with its own clock.
-    let longest = elapsed.max(Duration::from_millis(node.handle().clock().now() - reading));
-    let is_early =
-        longest + TIMER_RESOLUTION < timeout && matches!(result, Err(Error::Unavailable { .. }));
-    ensure(!is_early && elapsed <= timeout + TIMER_RESOLUTION, "requests time out on time", || {
-        format!("member {} ends a request after {elapsed:?} of {timeout:?}", node.id())
-    });
-    result
-}
-
 /// Returns the value of a request, or `None` after an error that [`check_error`] accepts.
 pub(crate) fn tolerate<T>(member: u64, result: Result<T, Error>) -> Option<T> {
     result.inspect_err(|error| check_error(0, member, error)).ok()
-}
-
-/// Returns whether a request to `member` had a cause to get no response in the past `waited`.
-pub(crate) fn may_time_out(disturbances: &Disturbances, member: u64, waited: Duration) -> bool {
-    Excuse::Timeout
-        .applies_if(disturbances.explains_wait(member, waited) || limits::was_message_queue_full())
 }
 
 /// Reports a violation unless the error's documented cause is present. Call it as soon as the

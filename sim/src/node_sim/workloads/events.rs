@@ -11,6 +11,7 @@ use crate::node_sim::context::findings::{ensure, report};
 use crate::node_sim::world::member::{Member, configured};
 use crate::node_sim::world::receiver;
 use crate::node_sim::world::register::{Change, Command, Register};
+use crate::node_sim::world::requests::request;
 use holm_runtime::Node;
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -29,14 +30,14 @@ impl RunState for Consumers {}
 impl NodeClient {
     /// Proposes `count` events once. The state machine records those that take effect.
     pub(super) async fn publish(&self, number: u64, count: u64, member_id: u64) {
-        let Some(node) = self.member(member_id).running() else { return };
+        let Some(node) = self.connect(member_id) else { return };
         let command = Command::new(self.id(), number, 0, Change::Publish(count));
-        tolerate(member_id, node.propose(command).await);
+        tolerate(member_id, request!(once node.propose(command)).await);
     }
 
     /// Resumes the client's subscription on a member, for up to `calls` items.
     pub(super) async fn subscribe(&self, calls: u64, patience: Duration, member_id: u64) {
-        let Some(node) = self.member(member_id).running() else { return };
+        let Some(node) = self.connect(member_id) else { return };
         let mut calls = 0..calls;
         follow(&node, self.id(), patience, |_| self.should_continue() && calls.next().is_some())
             .await;
@@ -58,7 +59,7 @@ async fn follow(
     };
 
     while proceeds(position) {
-        match timeout(patience, events.next()).await {
+        match timeout(patience, request!(patient node, events.next())).await {
             Ok(Some(Ok(event))) => {
                 History::with(|history| history.check_event(position, &event));
                 position = event.position;
@@ -107,7 +108,8 @@ async fn wait_for_delivery(members: &[Member], limit: Duration) -> Option<(Node<
     let mut deadline = Instant::now() + limit;
     while Instant::now() <= deadline {
         if let Some(node) = configured(members).find_map(Member::running)
-            && let Ok(pending) = node.read(|state| state.outbox().pending()).await
+            && let Ok(pending) =
+                request!(idempotent node.read(|state| state.outbox().pending())).await
             && pending < fewest
         {
             if pending == 0 {

@@ -13,6 +13,7 @@ use crate::node_sim::checkers::outcomes::track;
 use crate::node_sim::context::cluster::first_index_of;
 use crate::node_sim::context::findings::{count_event, now, report};
 use crate::node_sim::world::register::{Change, Command, Register};
+use crate::node_sim::world::requests::request;
 use holm_runtime::{Applied, Error, Node, ProposeOptions, ReadResult};
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
@@ -32,7 +33,7 @@ impl NodeClient {
     /// `number`, the request's position in the schedule, keeps the commands' ids unique.
     pub(crate) async fn lead(&self, number: u64, member_id: u64, duration: u64) {
         let member = self.member(member_id);
-        let Some(node) = member.running() else { return };
+        let Some(node) = self.connect(member.node) else { return };
 
         let client = self.id() + CLIENT_OFFSET;
         let job =
@@ -48,14 +49,19 @@ async fn run_job(node: Node<Register>, client: u64, first: u64, duration: u64, m
     const PAUSES_MS: [u64; 3] = [5, 50, 200];
 
     let end = now() + duration;
-    let Ok(Ok(leadership)) = timeout(Duration::from_micros(duration), node.lead()).await else {
+    let Ok(Ok(leadership)) =
+        timeout(Duration::from_micros(duration), request!(patient node.lead())).await
+    else {
         return;
     };
 
     // A leadership begins only after all entries of earlier terms have been applied.
     let term = leadership.term();
     let term_start = first_index_of(node.id(), term);
-    let Ok(ReadResult { index: applied, .. }) = node.read_local(|_| ()).await else { return };
+    let Ok(ReadResult { index: applied, .. }) = request!(idempotent node.read_local(|_| ())).await
+    else {
+        return;
+    };
     if term_start.is_some_and(|start| applied.0 < start) {
         let message = format!("member {} leads term {term} at index {applied}", node.id());
         return report!(NAME, "{message}, before the term's first entry");
@@ -69,9 +75,10 @@ async fn run_job(node: Node<Register>, client: u64, first: u64, duration: u64, m
         let key = random.one_in(2).then(|| format!("job {client} {number}").into());
         let proposal = async {
             match key {
-                None => leadership.propose(command).await,
+                None => request!(once node, leadership.propose(command)).await,
                 key => {
-                    leadership.propose_with(command, ProposeOptions { key, timeout: None }).await
+                    let options = ProposeOptions { key, timeout: None };
+                    request!(once node, leadership.propose_with(command, options)).await
                 }
             }
         };
@@ -84,8 +91,8 @@ async fn run_job(node: Node<Register>, client: u64, first: u64, duration: u64, m
             Err(Error::NotLeader { .. }) => {
                 count_event("commands of deposed leaders refused");
                 // A pause of the machine may use up the first timeout.
-                let has_ended = async || timeout(ENDED_TIMEOUT, leadership.ended()).await.is_ok();
-                if !has_ended().await && !has_ended().await {
+                let ended = || timeout(ENDED_TIMEOUT, request!(patient node, leadership.ended()));
+                if ended().await.is_err() && ended().await.is_err() {
                     report!(NAME, "the leadership of term {term} never ended");
                 }
                 return;

@@ -6,6 +6,7 @@ use crate::node_sim::checkers::witness::PADDING_BYTE;
 use crate::node_sim::context::RunState;
 use crate::node_sim::context::findings::Findings;
 use crate::node_sim::world::register::{Change, Command, Register};
+use crate::node_sim::world::requests::request;
 use holm_runtime::{Error, Node};
 use madsim::task::{JoinHandle, spawn_local};
 use std::cell::RefCell;
@@ -95,11 +96,18 @@ impl Request {
         let describe =
             |kind, error: Error| format!("a {kind} fails at member {}: {error}", node.id());
         match self {
-            Self::Read => node.read(|_| ()).await.map_err(|error| describe("read", error))?,
+            Self::Read => request!(patient node.read(|_| ()))
+                .await
+                .map_err(|error| describe("read", error))?,
             Self::Write { padding_bytes } => {
                 let mut command = Command::new(CLIENT, number, 0, Change::Put(number));
                 command.padding = vec![PADDING_BYTE; padding_bytes];
-                let result = outcomes::track(node.id(), command.id(), node.propose(command)).await;
+                let result = outcomes::track(
+                    node.id(),
+                    command.id(),
+                    request!(patient node.propose(command)),
+                )
+                .await;
                 result.map_err(|error| describe("write", error))?;
             }
         }

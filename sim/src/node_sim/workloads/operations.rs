@@ -18,11 +18,14 @@ use crate::node_sim::context::findings::{action_count, count_event, ensure, even
 use crate::node_sim::schedule::call::Call;
 use crate::node_sim::schedule::streams;
 use crate::node_sim::world::any_node::with_node;
+use crate::node_sim::world::calls;
 use crate::node_sim::world::member::{Member, configured};
 use crate::node_sim::world::process::SHUTDOWNS;
 use crate::node_sim::world::register::Register;
+use crate::node_sim::world::requests::request;
 use holm_raft_core::MemberRole;
 use holm_runtime::handle::NodeInternals;
+use holm_runtime::health::diagnosis::Verdict;
 use holm_runtime::members::{Change, ChangeOptions, Members};
 use holm_runtime::rendezvous::Affinity;
 use holm_runtime::{
@@ -31,6 +34,8 @@ use holm_runtime::{
 use std::fmt::Display;
 
 const NAME: &str = "a member describes itself correctly";
+const SECRETS_SENT: &str = "secrets sent";
+const SECRETS_ANSWERED: &str = "secrets answered";
 const SHUTDOWN: &str = "a shutdown stops the member";
 
 fn check_equal<T: PartialEq + Display>(member: u64, subject: &str, actual: T, expected: T) {
@@ -89,7 +94,9 @@ impl NodeClient {
         if let Some(witness) = report.witness {
             check_equal(id, "the witness", witness.node, self.plan().witness().unwrap_or(0));
         }
-        if !may_be_corrupt() {
+
+        // A file that can't be read counts as corrupt too.
+        if !may_be_corrupt() && !calls::has_failed(id) {
             for (file, count) in node.metrics().corruptions {
                 check_equal(id, &format!("the number of corrupt {file} files"), count, 0);
             }
@@ -112,9 +119,15 @@ impl NodeClient {
             format!("{current}\n{}", *added.reveal()).parse().expect("valid secrets");
         let expected = join(ring.ids().filter(|_| is_encrypted));
 
-        let result = node.change_secrets(ring).await;
+        let earlier = event_count(SECRETS_ANSWERED);
+        count_event(SECRETS_SENT);
+        let result = request!(once node.change_secrets(ring)).await;
+        count_event(SECRETS_ANSWERED);
+
         self.trace_response(operation, u64::from(result.is_ok()));
         match result {
+            // An overlapping change may have replaced this one.
+            Ok(()) if event_count(SECRETS_SENT) > earlier + 1 => {}
             Ok(()) => {
                 count_event("secrets changed");
                 let actual = join(node.status_now().secrets.iter());
@@ -149,7 +162,8 @@ pub(super) async fn check_at_end(members: &[Member]) {
 
     let witness = members.iter().find(|member| is_witness(member.node));
     if let Some(node) = witness.and_then(|member| member.host.state.handle()) {
-        let error = with_node!(node, node => node.read_local(|_| ()).await.err());
+        let error =
+            with_node!(node, node => request!(idempotent node.read_local(|_| ())).await.err());
         ensure(error == Some(Error::Witness), "a witness serves no data", || {
             "the witness does not refuse a read".to_owned()
         });
@@ -179,25 +193,52 @@ async fn inspect_cluster(node: &Node<Register>) -> Result<(), Error> {
 
     let lease = ReadOptions { consistency: Consistency::Lease, timeout: None };
     match node.random() % 2 {
-        0 => check_members("members", node.members().await?),
-        _ => check_members("members_with", node.members_with(lease).await?),
+        0 => check_members("members", request!(idempotent node.members()).await?),
+        _ => check_members("members_with", request!(idempotent node.members_with(lease)).await?),
     }
     let local = ReadOptions { consistency: Consistency::Local, timeout: None };
-    check_members("members_with", node.members_with(local).await?);
+    check_members("members_with", request!(idempotent node.members_with(local)).await?);
 
     check_placement(node);
 
     // Only a cluster that began with a restore or an import has left epoch 0.
     let is_restored = event_count("clusters with an old log") > 0;
-    check_equal(id, "having a new epoch", node.epoch().await? != 0, is_restored);
+    check_equal(
+        id,
+        "having a new epoch",
+        request!(idempotent node.epoch()).await? != 0,
+        is_restored,
+    );
+
+    check_collections(node).await?;
 
     // The version may rise at any time, so two reads of the state give its bounds.
-    let before = node.read(Register::version).await?;
-    let version = node.version().await?;
-    let after = node.read(Register::version).await?;
+    let before = request!(idempotent node.read(Register::version)).await?;
+    let version = request!(idempotent node.version()).await?;
+    let after = request!(idempotent node.read(Register::version)).await?;
     ensure((before..=after).contains(&version), NAME, || {
         format!("member {id} reports version {version} while its state has {before} to {after}")
     });
+    Ok(())
+}
+
+/// Checks that the calls that ask all members include the caller, and attribute each response.
+async fn check_collections(node: &Node<Register>) -> Result<(), Error> {
+    let id = node.id();
+    let cluster = request!(patient node.cluster_report()).await;
+    check_equal(id, "having its own report", cluster.member(id).is_some(), true);
+    for response in &cluster.members {
+        let sender = response.report.as_ref().map_or(response.node, |report| report.status.node);
+        check_equal(id, "the sender of a report", sender, response.node);
+    }
+
+    let diagnosis = request!(patient node.diagnose()).await;
+    let is_explained = diagnosis.verdict == Verdict::Healthy || !diagnosis.problems.is_empty();
+    check_equal(id, "having a reason for its verdict", is_explained, true);
+
+    let versions = request!(idempotent node.versions()).await?;
+    let own = versions.members.iter().find(|member| member.node == id);
+    check_equal(id, "knowing its build", own.is_none_or(|own| own.build.is_some()), true);
     Ok(())
 }
 
@@ -229,7 +270,8 @@ async fn check_stale_change(node: &Node<Register>) {
     let Some(stale) = committed.index.checked_sub(1).filter(|_| is_voter) else { return };
 
     let options = ChangeOptions { expect: Some(Index(stale)), ..ChangeOptions::default() };
-    let result = node.change_members_with(Change::Demote { node: id }, options).await;
+    let result =
+        request!(once node.change_members_with(Change::Demote { node: id }, options)).await;
 
     // The request also succeeds if an operator has made the same change meanwhile.
     let holds = result.is_err() || Excuse::SameChange.applies_if(action_count("demote") > 0);
@@ -242,20 +284,20 @@ async fn check_stale_change(node: &Node<Register>) {
 /// Shuts a node down, and checks that it reports its stop and refuses a read.
 async fn check_shutdown<S: StateMachine>(node: &Node<S>) {
     let id = node.id();
-    let stop = node.shutdown().await;
+    let stop = request!(patient node.shutdown()).await;
     ensure(node.status_now().stopped.is_some(), SHUTDOWN, || {
         format!("member {id} is still running after its shutdown")
     });
 
     // The read comes first, because `stopped` would wait for a member that is still running.
-    match node.read_local(|_| ()).await {
+    match request!(idempotent node.read_local(|_| ())).await {
         Err(Error::Stopped { .. }) => {}
         Err(error) => report!(SHUTDOWN, "member {id} responds with \"{error}\""),
         Ok(_) => report!(SHUTDOWN, "member {id} serves a read after stopping"),
     }
 
     // A removal or a disk fault may stop the member first, and `process` checks the reason.
-    let reported: Stop = node.stopped().await;
+    let reported: Stop = request!(patient node.stopped()).await;
     ensure(reported.to_string() == stop.to_string(), SHUTDOWN, || {
         format!("member {id} stopped with \"{stop}\", but then reports \"{reported}\"")
     });

@@ -9,7 +9,7 @@
 //! - A proposal that has ended no longer counts as pending.
 //! - A proposal with an idempotency key is retried if it is lost with its connection.
 
-use super::clients::{NodeClient, check_error, timed, tolerate};
+use super::clients::{NodeClient, check_error, tolerate};
 use crate::node_sim::checkers::outcomes::{is_applied, track};
 use crate::node_sim::context::conditions::setting;
 use crate::node_sim::context::findings::{count_event, ensure};
@@ -17,6 +17,7 @@ use crate::node_sim::schedule::call::{Call, CallKind, REPETITIONS_MAX};
 use crate::node_sim::world::member::{Member, configured};
 use crate::node_sim::world::network::{ConnectionFailure, Net};
 use crate::node_sim::world::register::{Change, Command, Register};
+use crate::node_sim::world::requests::request;
 use holm_runtime::handle::NodeInternals;
 use holm_runtime::{Applied, Batcher, Client, Error, Node, ProposeOptions};
 use madsim::task::JoinHandle;
@@ -60,7 +61,7 @@ impl NodeClient {
         }
 
         let operation = self.trace_call(call);
-        let session = self.member(call.at).running().map(|node| Arc::new(node.client()));
+        let session = self.connect(call.at).map(|node| Arc::new(node.client()));
         let duration = Duration::from_millis(call.timeout.unwrap_or(0));
 
         let mut tasks = Vec::new();
@@ -98,7 +99,7 @@ impl NodeClient {
     /// Proposes `call.count` bursts through one batcher. As in a session, the commands of a burst
     /// take turns: awaited, dropped, and with a short timeout.
     async fn propose_shared(&self, number: u64, call: Call) {
-        let Some(node) = self.member(call.at).running() else { return };
+        let Some(node) = self.connect(call.at) else { return };
         let operation = self.trace_call(call);
         let batcher = node.batcher();
         let duration = Duration::from_millis(call.timeout.unwrap_or(0));
@@ -150,18 +151,24 @@ impl Proposer {
             match (&self, limit) {
                 (Self::Node(node), Limit::Timeout(duration)) => {
                     let node = node.with_request_timeout(duration);
-                    timed(&node, node.propose(command)).await
+                    request!(once node.propose(command)).await
                 }
                 (Self::Node(node), Limit::Overload) => propose_overloaded(node, command).await,
-                (Self::Node(node), _) => node.propose(command).await,
+                (Self::Node(node), _) => request!(once node.propose(command)).await,
                 (Self::Session(session), Limit::Timeout(duration)) => {
-                    session.propose_within(duration, command).await
+                    let node = session.node().with_request_timeout(duration);
+                    request!(once node, session.propose_within(duration, command)).await
                 }
-                (Self::Session(session), _) => session.propose(command).await,
+                (Self::Session(session), _) => {
+                    request!(once session.node(), session.propose(command)).await
+                }
                 (Self::Batcher(batcher), Limit::Timeout(duration)) => {
-                    batcher.propose_within(duration, command).await
+                    let node = batcher.node().with_request_timeout(duration);
+                    request!(once node, batcher.propose_within(duration, command)).await
                 }
-                (Self::Batcher(batcher), _) => batcher.propose(command).await,
+                (Self::Batcher(batcher), _) => {
+                    request!(once batcher.node(), batcher.propose(command)).await
+                }
             }
         });
         let result = match limit {
@@ -187,7 +194,8 @@ async fn propose_overloaded(
 ) -> Result<Applied<u64>, Error> {
     let id = command.id();
     let key = Some(format!("overloaded {} {}", id.client, id.number).into());
-    let mut proposal = pin!(node.propose_with(command, ProposeOptions { key, timeout: None }));
+    let options = ProposeOptions { key, timeout: None };
+    let mut proposal = pin!(request!(patient node.propose_with(command, options)));
 
     // The first poll starts the first attempt, and the second poll receives its result.
     const FIRST_ATTEMPT_POLLS: u64 = 2;
@@ -231,8 +239,9 @@ pub(super) async fn check_disconnection(net: &Net, members: &[Member]) {
 
     let member = node.id();
     let command = Command::new(0, u64::MAX, REGISTER, Change::Put(0));
-    let timeout = Some(node.handle().request_timeout() * 5);
-    let options = ProposeOptions { key: Some("disconnection".into()), timeout };
+    let timeout = node.handle().request_timeout() * 5;
+    let node = node.with_request_timeout(timeout);
+    let options = ProposeOptions { key: Some("disconnection".into()), timeout: None };
 
     // The cut keeps the proposal in flight until the reset discards it.
     net.cut(member, leader);
@@ -242,12 +251,13 @@ pub(super) async fn check_disconnection(net: &Net, members: &[Member]) {
         net.heal(member, leader);
     };
     let start = tokio::time::Instant::now();
-    let proposal = track(member, command.id(), node.propose_with(command, options));
+    let proposal =
+        track(member, command.id(), request!(patient node.propose_with(command, options)));
     let (result, ()) = tokio::join!(biased; proposal, reset);
     tolerate(member, result);
 
     // A fast clock ends the wait up to 10% early.
-    ensure(Some(start.elapsed() * 11 / 10) < timeout, "a lost proposal is retried", || {
+    ensure(start.elapsed() * 11 / 10 < timeout, "a lost proposal is retried", || {
         format!("a proposal at member {member} timed out after a reset of its link to {leader}")
     });
 }

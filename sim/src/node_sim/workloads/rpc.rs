@@ -5,13 +5,14 @@
 //! - A refused call is never delivered.
 //! - The caller gets the response to its own call.
 
-use super::clients::{NodeClient, may_time_out};
+use super::clients::NodeClient;
 use crate::common::excuse::Excuse;
 use crate::node_sim::context::RunState;
 use crate::node_sim::context::disturbances::{Disturbances, EXPECTED_ERRORS};
 use crate::node_sim::context::findings::{count_event, ensure, report};
 use crate::node_sim::schedule::call::Call;
 use crate::node_sim::world::register::Register;
+use crate::node_sim::world::requests::{may_time_out, request};
 use bytes::Bytes;
 use holm_runtime::Node;
 use holm_runtime::handle::RpcError;
@@ -76,7 +77,7 @@ impl NodeClient {
 
 /// Sends one call, and checks its response.
 async fn send(node: Node<Register>, to: u64, request: String) {
-    match node.call(to, Bytes::from(request.clone()), TIMEOUT).await {
+    match request!(patient node.call(to, Bytes::from(request.clone()), TIMEOUT)).await {
         Ok(actual) => {
             count_event("calls between members");
             let expected = response(&request, node.id(), to);
@@ -103,11 +104,11 @@ pub(super) fn check_unanswered(from: u64, to: u64, timeout: Duration) {
 
 /// Responds to calls until another server replaces this one, or the member stops.
 async fn serve(node: Node<Register>) {
-    let mut calls = node.serve_calls().await;
+    let mut calls = request!(patient node.serve_calls()).await;
     while let Some(call) = calls.recv().await {
         let request = String::from_utf8_lossy(&call.request);
         settle(&request, "delivered");
         let response = response(&request, call.id.caller(), node.id());
-        node.respond_to_call(call.id, response.into()).await;
+        request!(patient node.respond_to_call(call.id, response.into())).await;
     }
 }

@@ -15,6 +15,7 @@ use crate::node_sim::context::findings::{count_event, ensure, report};
 use crate::node_sim::context::{cluster, limits, wait_until};
 use crate::node_sim::world::any_node::with_node;
 use crate::node_sim::world::member::{Member, configured};
+use crate::node_sim::world::requests::request;
 use holm_runtime::SnapshotReport;
 use std::time::Duration;
 
@@ -41,7 +42,8 @@ async fn request(client: u64, member: &Member) -> Option<SnapshotReport> {
     let limit = REQUEST_TIMEOUTS * member.request_timeout();
     let completed = log_time::last_index();
 
-    let Ok(result) = with_node!(node, node => tokio::time::timeout(limit, node.snapshot()).await)
+    let Ok(result) =
+        with_node!(node, node => tokio::time::timeout(limit, request!(once node.snapshot())).await)
     else {
         let has_cause =
             Disturbances::of_run().explains_wait(id, limit) || limits::was_message_queue_full();

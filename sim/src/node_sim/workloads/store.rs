@@ -31,13 +31,14 @@ use crate::node_sim::context::findings::{
 use crate::node_sim::context::{RunState, limits};
 use crate::node_sim::schedule::call::{Call, CallKind};
 use crate::node_sim::world::member::{Member, configured};
+use crate::node_sim::world::requests::{self, request};
 use holm_runtime::handle::NodeInternals;
 use holm_runtime::rendezvous::{ClaimError, Fence};
 use holm_runtime::store::{Command, Put, Store, Transaction};
 use holm_runtime::{Applied, Error, Node, ProposeOptions};
 use model::{Model, Point};
 use std::collections::BTreeMap;
-use std::ops::{Range, RangeInclusive};
+use std::ops::Range;
 use std::time::Duration;
 use tokio::time::{Instant, timeout};
 use write::{Quoted, Response, Write};
@@ -51,8 +52,6 @@ const ATTEMPTS_MAX: u32 = 4;
 /// The TTL of the key in the final check.
 const PROBE_TTL: Duration = Duration::from_secs(1);
 
-/// A wait that outlasts the run.
-const UNLIMITED_MS: u64 = 3_600_000;
 /// The TTL of the claim of a fenced write.
 const CLAIM_TTL: Duration = Duration::from_millis(300);
 
@@ -192,7 +191,7 @@ async fn propose(
     let Method { options, fence, is_alternative } = method;
     match write {
         Write::Command(command) if let Some(fence) = fence.clone() => {
-            let result = node.propose_fenced(fence, command.clone(), options).await;
+            let result = request!(once node.propose_fenced(fence, command.clone(), options)).await;
             result.map(convert).map_err(|error| match error {
                 ClaimError::Node(error) => error,
                 _ => Error::ClaimOver,
@@ -200,24 +199,30 @@ async fn propose(
         }
         Write::Command(command) if is_alternative && options.key.is_none() => {
             let session = node.client();
-            session.propose(command.clone()).await.map(convert)
+            request!(once node, session.propose(command.clone())).await.map(convert)
         }
-        Write::Command(command) => node.propose_with(command.clone(), options).await.map(convert),
+        Write::Command(command) => {
+            request!(once node.propose_with(command.clone(), options)).await.map(convert)
+        }
         Write::Transaction(Transaction { change, delete_prefixes, keep_ttl, .. })
             if is_alternative
                 && fence.is_none()
                 && delete_prefixes.is_empty()
                 && keep_ttl.is_empty() =>
         {
-            node.change_keys(change, options).await.map(convert)
+            request!(once node.change_keys(change, options)).await.map(convert)
         }
         Write::Transaction(transaction) => {
-            node.transact(transaction, fence, options).await.map(convert)
+            request!(once node.transact(transaction, fence, options)).await.map(convert)
         }
-        Write::Renewal(renewal) => node.renew_key(renewal, fence, options).await.map(convert),
-        Write::DeleteCounter(name) => node.delete_counter(name, fence, options).await.map(count),
+        Write::Renewal(renewal) => {
+            request!(once node.renew_key(renewal, fence, options)).await.map(convert)
+        }
+        Write::DeleteCounter(name) => {
+            request!(once node.delete_counter(name, fence, options)).await.map(count)
+        }
         Write::DeleteCounters(prefix) => {
-            node.delete_counters(prefix, fence, options).await.map(count)
+            request!(once node.delete_counters(prefix, fence, options)).await.map(count)
         }
     }
 }
@@ -249,17 +254,12 @@ impl NodeClient {
 
     /// Proposes a call's write through a random API. Returns its log index if it is acknowledged.
     async fn write_at_random(&self, number: u64, call: Call, random: &mut Random) -> Option<u64> {
-        const DROP_AFTER_MS: RangeInclusive<u64> = 1..=10;
-
         let write = with_model(|model| generate::write(call, model, random));
         let key = random.one_in(2).then(|| format!("client {} command {number}", self.id()));
         let options = ProposeOptions { key: key.map(Into::into), timeout: None };
         let method = Method { options, fence: None, is_alternative: random.one_in(3) };
 
-        // The future of one write in ten is dropped after a few milliseconds.
-        let limit = if random.one_in(10) { random.in_range(DROP_AFTER_MS) } else { UNLIMITED_MS };
-        let proposal = self.write_to_store(call.at, &write, method);
-        timeout(Duration::from_millis(limit), proposal).await.ok().flatten()
+        self.write_to_store(call.at, &write, method).await
     }
 
     /// Proposes a write, retries it if it has an idempotency key, and checks the result. Returns
@@ -286,6 +286,7 @@ impl NodeClient {
                 member_id = self.back_off_and_pick_member().await;
             }
             let Some(node) = self.member(member_id).running_store() else { continue };
+            let node = requests::connect(node);
 
             let applied_before = self.applied_if_limited(&node).await;
             match propose(&node, write, method.clone()).await {
@@ -362,7 +363,7 @@ impl NodeClient {
     /// Returns a member's applied index, if the member limits the store's size.
     async fn applied_if_limited(&self, node: &Node<Store>) -> Option<u64> {
         store_bytes_max(self.plan().settings.seed, node.id())?;
-        Some(node.read_local(|_| ()).await.ok()?.index.0)
+        Some(request!(idempotent node.read_local(|_| ())).await.ok()?.index.0)
     }
 
     /// Checks that an acknowledged write of a new key fitted into the store at one of the
@@ -390,7 +391,7 @@ impl NodeClient {
     async fn write_under_claim(&self, call: Call, random: &mut Random) -> Option<u64> {
         let node = self.member(call.at).running_store()?;
         let name = format!("client {}", self.id());
-        let claim = node.claim(name, CLAIM_TTL).await.ok()?;
+        let claim = request!(once node.claim(name, CLAIM_TTL)).await.ok()?;
         let fence = Some(claim.fence().clone());
 
         let mut draw = || {
@@ -404,7 +405,7 @@ impl NodeClient {
         let (write, method) = draw();
         let index = self.write_to_store(call.at, &write, method).await;
 
-        claim.release().await.ok()?;
+        request!(once node, claim.release()).await.ok()?;
         let (write, method) = draw();
         if let Some(index) = self.write_to_store(call.at, &write, method).await {
             let message = format!("{write} was applied at index {index}, under a released claim");
@@ -458,7 +459,8 @@ async fn check_idle_expiry(writer: &Node<Store>, node: &Node<Store>) {
         (store.revision() >= revision && store.get(generate::PROBE_KEY).is_none()).then_some(())
     };
     let Some(mut watch) = tolerate(node.id(), node.watch(is_gone)) else { return };
-    let result = timeout(node.handle().request_timeout() * 5, watch.next()).await;
+    let result =
+        timeout(node.handle().request_timeout() * 5, request!(patient node, watch.next())).await;
 
     let key = Quoted(generate::PROBE_KEY);
     let age = started_at.elapsed();

@@ -11,12 +11,14 @@ use crate::checkers::describe;
 use crate::common::excuse::Excuse;
 use crate::node_sim::checkers::log_time;
 use crate::node_sim::checkers::system_model::SystemModel;
+use crate::node_sim::context::conditions::is_exact;
 use crate::node_sim::context::disturbances::Disturbances;
 use crate::node_sim::context::findings::{count_event, ensure, has_violation, report};
 use crate::node_sim::context::state_faults::has_cause;
 use crate::node_sim::context::{RunState, limits};
 use crate::node_sim::schedule::call::Call;
 use crate::node_sim::world::register::Register;
+use crate::node_sim::world::requests::request;
 use holm_raft_core::limit::Limit;
 use holm_runtime::session::{TicketError, Tickets};
 use holm_runtime::{Error, Node};
@@ -70,11 +72,12 @@ impl NodeClient {
         let operation = self.trace_request("issue", ticket, ttl_millis, member_id);
         while self.should_continue() {
             let member = self.member(member_id);
-            if let Some(node) = member.running() {
+            if let Some(node) = self.connect(member.node) {
                 let ttl = Duration::from_millis(ttl_millis);
                 let payload = ticket.to_le_bytes();
                 let readings = log_time::clock_readings();
-                match tickets_of(&node).issue(ttl, &payload).await {
+                let tickets = tickets_of(&node);
+                match request!(once node, tickets.issue(ttl, &payload)).await {
                     Ok(issued) => {
                         count_event("tickets made");
                         // In the trace, 1 means success.
@@ -107,8 +110,11 @@ impl NodeClient {
     /// tries again at a random member. `present_with_retries` checks each response; this function
     /// only counts repeated responses for coverage.
     pub(crate) async fn present(&self, ticket: u64, member_id: u64) {
-        let text = Ledger::with(|Ledger(ledger)| Some(Rc::clone(&ledger.get(&ticket)?.text)));
-        let Some(text) = text else { return };
+        let issued = || Ledger::with(|Ledger(ledger)| Some(Rc::clone(&ledger.get(&ticket)?.text)));
+        while issued().is_none() && !is_exact() && self.should_continue() {
+            self.back_off().await;
+        }
+        let Some(text) = issued() else { return };
 
         let first = self.present_with_retries(ticket, &text, member_id).await;
         let member_id = self.back_off_and_pick_member().await;
@@ -131,9 +137,10 @@ impl NodeClient {
 
         while !has_violation() {
             let member = self.member(member_id);
-            if let Some(node) = member.running() {
+            if let Some(node) = self.connect(member.node) {
                 let consumer = self.id().to_le_bytes();
-                match tickets_of(&node).consume(text, &consumer).await {
+                let tickets = tickets_of(&node);
+                match request!(idempotent node, tickets.consume(text, &consumer)).await {
                     Ok(payload) => {
                         self.trace_response(operation, 1);
                         check_response(ticket, self.id(), Some(&payload));
@@ -163,11 +170,11 @@ impl NodeClient {
     /// Issues a ticket for a purpose of its own, and withdraws it while another member consumes it.
     pub(crate) async fn withdraw(&self, number: u64, call: Call) {
         let Some(other) = self.member_after(call.at, call.offset).running() else { return };
-        let Some(node) = self.member(call.at).running() else { return };
+        let Some(node) = self.connect(call.at) else { return };
 
         let operation = self.trace_call(call);
         let purpose = format!("{} {number}", self.id());
-        let result = race_withdrawal(&node.tickets(&purpose), &other.tickets(&purpose)).await;
+        let result = race_withdrawal(&node, &other, &purpose).await;
         self.trace_response(operation, u64::from(result.is_ok()));
 
         match result {
@@ -191,7 +198,10 @@ impl NodeClient {
                     }
                     _ => {
                         other.status_now().stopped.is_some()
-                            || matches!(other.read_local(|_| ()).await, Err(Error::Stopped { .. }))
+                            || matches!(
+                                request!(patient other.read_local(|_| ())).await,
+                                Err(Error::Stopped { .. })
+                            )
                     }
                 };
                 self.check_error(if is_other { other.id() } else { node.id() }, &error);
@@ -204,14 +214,18 @@ impl NodeClient {
 /// Checks that exactly one of a withdrawal and a concurrent use of a ticket succeeds, and that the
 /// ticket counts as valid only before. Returns a description of the violation, if any.
 async fn race_withdrawal(
-    tickets: &Tickets<Register>,
-    other_tickets: &Tickets<Register>,
+    node: &Node<Register>,
+    other: &Node<Register>,
+    purpose: &str,
 ) -> Result<Option<String>, TicketError> {
-    let ticket = tickets.issue(LONG_TTL, b"").await?.reveal();
-    let before = other_tickets.count_valid().await?;
+    let (tickets, other_tickets) = (node.tickets(purpose), other.tickets(purpose));
+    let ticket = request!(once node, tickets.issue(LONG_TTL, b"")).await?.reveal();
+    let before = request!(idempotent other, other_tickets.count_valid()).await?;
 
-    let (withdrawn, consumed) =
-        tokio::join!(tickets.withdraw(&ticket), other_tickets.consume(&ticket, b"racer"));
+    let (withdrawn, consumed) = tokio::join!(
+        request!(once node, tickets.withdraw(&ticket)),
+        request!(idempotent other, other_tickets.consume(&ticket, b"racer")),
+    );
     let succeeded = |result| match result {
         Ok(()) => Ok(true),
         Err(TicketError::Refused) => Ok(false),
@@ -224,7 +238,7 @@ async fn race_withdrawal(
         (false, true) => {}
     }
 
-    let after = other_tickets.count_valid().await?;
+    let after = request!(idempotent other, other_tickets.count_valid()).await?;
     if before == 1 && after == 0 {
         return Ok(None);
     }

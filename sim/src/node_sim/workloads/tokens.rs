@@ -8,7 +8,7 @@
 //! - A member that has rejected a revoked token never opens it again.
 //! - After a linearizable read, no member opens a token that was revoked earlier.
 
-use super::clients::{NodeClient, check_error, may_time_out, tolerate};
+use super::clients::{NodeClient, check_error, tolerate};
 use crate::common::excuse::Excuse;
 use crate::node_sim::checkers::log_time;
 use crate::node_sim::context::cluster::leader;
@@ -21,6 +21,7 @@ use crate::node_sim::context::{RunState, limits};
 use crate::node_sim::schedule::call::Call;
 use crate::node_sim::world::member::{Member, configured};
 use crate::node_sim::world::register::Register;
+use crate::node_sim::world::requests::{may_time_out, request};
 use holm_runtime::Error;
 use holm_runtime::Node;
 use holm_runtime::session::{KeyState, Opener, SessionError, SessionOptions, Sessions};
@@ -121,7 +122,7 @@ impl NodeClient {
             && let Some(session) = session
         {
             let operation = self.trace_request("log-out", 0, session.value, member_id);
-            let result = node.revoke_sessions(&self.subject(&tokens)).await;
+            let result = request!(once node.revoke_sessions(&self.subject(&tokens))).await;
             let revoked = result.is_ok();
             if let Err(error) = result {
                 check_session_error(member_id, &error);
@@ -155,7 +156,8 @@ impl NodeClient {
     pub(crate) async fn rotate_keys(&self, member_id: u64) {
         let Some(node) = self.member(member_id).running() else { return };
         let operation = self.trace_request("rotate-keys", 0, 0, member_id);
-        match node.session_keys().rotate().await {
+        let keys = node.session_keys();
+        match request!(once node, keys.rotate()).await {
             Ok(key) => {
                 count_event("session keys rotated");
                 self.trace_response(operation, key.into());
@@ -176,8 +178,12 @@ impl NodeClient {
         count_event("session keys revoked");
 
         let other = self.member_after(call.at, call.offset).node;
-        let Some(MemberSessions { sessions, .. }) = self.sessions_at(other).await else { return };
-        let is_opened = sessions.opener().open_linearizable::<u64>(&token).await.is_ok();
+        let Some(MemberSessions { node, sessions, .. }) = self.sessions_at(other).await else {
+            return;
+        };
+        let opener = sessions.opener();
+        let is_opened =
+            request!(idempotent node, opener.open_linearizable::<u64>(&token)).await.is_ok();
         ensure(!is_opened, REVOKED_REFUSED, || {
             format!("member {other} opens a token whose key member {} has revoked", call.at)
         });
@@ -203,7 +209,7 @@ impl NodeClient {
     async fn sessions_at(&self, member_id: u64) -> Option<MemberSessions<'_>> {
         let member = self.member(member_id);
         let node = member.running()?;
-        let sessions = node.sessions(options()).await;
+        let sessions = request!(patient node.sessions(options())).await;
         if let Err(error) = &sessions
             && !matches!(error, SessionError::Node(Error::Stopped { .. }))
         {
@@ -250,13 +256,14 @@ impl MemberSessions<'_> {
     /// counter incremented. Starts a new session with the counter 1 if there is none. Returns the
     /// session to use next.
     async fn update(&self, subject: &[u8], session: Option<Session>) -> Option<Session> {
+        let node = &self.node;
         let Some(session) = session else {
             // The linearizable read ensures that this member has applied all earlier revocations.
-            let read = self.node.read(|_| ()).await;
+            let read = request!(idempotent node.read(|_| ())).await;
             return tolerate(self.member.node, read).and_then(|()| self.seal(subject, 1));
         };
 
-        let local = self.node.read_local(|_| ()).await;
+        let local = request!(idempotent node.read_local(|_| ())).await;
         if local.is_ok_and(|read| read.index.0 >= session.sealed_at) && !may_be_corrupt() {
             let is_opened = self.sessions.opener().open_local::<u64>(&session.token).is_ok();
             ensure(is_opened, VALID_ACCEPTED, || {
@@ -295,7 +302,7 @@ impl MemberSessions<'_> {
         let sealer = self.sessions.sealer();
         let opener = self.sessions.opener();
         let key_in_state = async |state| {
-            let list = keys.list().await?;
+            let list = request!(idempotent self.node, keys.list()).await?;
             Ok::<_, SessionError>(
                 list.iter().rfind(|info| info.state == state).map(|info| info.key),
             )
@@ -308,14 +315,16 @@ impl MemberSessions<'_> {
             return Ok(None);
         }
 
-        keys.rotate().await?;
-        let Ok(opened) = opener.open::<u64>(&token).await else { return Ok(None) };
+        request!(once self.node, keys.rotate()).await?;
+        let Ok(opened) = request!(idempotent self.node, opener.open::<u64>(&token)).await else {
+            return Ok(None);
+        };
         ensure(opened.needs_reseal(), VALID_ACCEPTED, || {
             format!("member {member} has replaced key {key}, but does not ask to reseal its token")
         });
         let Ok(resealed) = sealer.reseal(&opened) else { return Ok(None) };
 
-        keys.revoke(key).await?;
+        request!(once self.node, keys.revoke(key)).await?;
         ensure(key_in_state(KeyState::Revoked).await? == Some(key), REVOKED_REFUSED, || {
             format!("member {member} has revoked key {key}, but does not list it as revoked")
         });
@@ -346,8 +355,12 @@ impl MemberSessions<'_> {
         let start = Instant::now();
         let overloads = limits::overload_count();
         let opened = match leader_check {
-            LeaderCheck::IfUnknown => opener.open::<u64>(token).await,
-            LeaderCheck::Always => opener.open_linearizable::<u64>(token).await,
+            LeaderCheck::IfUnknown => {
+                request!(idempotent self.node, opener.open::<u64>(token)).await
+            }
+            LeaderCheck::Always => {
+                request!(idempotent self.node, opener.open_linearizable::<u64>(token)).await
+            }
         };
 
         match opened {
@@ -373,8 +386,12 @@ impl MemberSessions<'_> {
     /// Returns `false` if the member has stopped, or its applier has failed, which the status
     /// reports only later.
     async fn serves_reads(&self) -> bool {
-        self.member.is_running(&self.node)
-            && !matches!(self.node.read_local(|_| ()).await, Err(Error::Stopped { .. }))
+        let node = &self.node;
+        self.member.is_running(node)
+            && !matches!(
+                request!(patient node.read_local(|_| ())).await,
+                Err(Error::Stopped { .. })
+            )
     }
 
     /// Presents revoked session tokens to this member again. Checks that the member accepts no
@@ -437,8 +454,9 @@ pub(crate) async fn check_at_end(members: &[Member]) {
     let Some(node) = leader_member.and_then(|member| member.running()) else { return };
 
     // Rotate the session keys at the leader, then seal a token with the arbitrary value 0.
-    let sessions = node.sessions(options()).await;
-    let rotated = node.session_keys().rotate().await;
+    let sessions = request!(patient node.sessions(options())).await;
+    let keys = node.session_keys();
+    let rotated = request!(patient node, keys.rotate()).await;
     let Some(sessions) = tolerate_in_session(node.id(), rotated.and(sessions)) else { return };
     let Ok(token) = sessions.sealer().seal(&0_u64) else {
         return report!(VALID_ACCEPTED, "member {} can't seal with its new key", node.id());
@@ -452,7 +470,8 @@ pub(crate) async fn check_at_end(members: &[Member]) {
 
     for member in current_members {
         let Some(node) = member.running() else { continue };
-        let sessions = tolerate_in_session(member.node, node.sessions(options()).await);
+        let sessions =
+            tolerate_in_session(member.node, request!(patient node.sessions(options())).await);
         let Some(sessions) = sessions else { continue };
         let member_sessions = MemberSessions { member, node, sessions };
 

@@ -16,6 +16,7 @@ use crate::node_sim::context::wait_until;
 use crate::node_sim::world::any_node::with_node;
 use crate::node_sim::world::member::{Member, configured};
 use crate::node_sim::world::register::{Change, Command, Register};
+use crate::node_sim::world::requests::request;
 use holm_runtime::{Error, MemberVerdict, Node, StateComparison, StateMachine};
 use std::time::Duration;
 use tokio::time::{Instant, timeout};
@@ -32,7 +33,7 @@ impl NodeClient {
     /// refused.
     pub(crate) async fn use_version(&self, number: u64, version: u64, member_id: u64) {
         let member = self.member(member_id);
-        let Some(node) = member.running() else { return };
+        let Some(node) = self.connect(member.node) else { return };
         let version = u32::try_from(version).expect("the plan is valid");
 
         // Joining the task fails if the machine was stopped in the meantime.
@@ -49,7 +50,8 @@ impl NodeClient {
 
         let verify = async move {
             let started_at = Instant::now();
-            match with_node!(node, node => timeout(VERIFY_TIMEOUT, node.verify()).await) {
+            match with_node!(node, node => timeout(VERIFY_TIMEOUT, request!(once node.verify())).await)
+            {
                 Ok(Ok(verification)) if verification.all_match() => count_event("states verified"),
                 Ok(Ok(verification)) => {
                     if let Some(other) = verification.members.iter().find(|member| is_alarm(member))
@@ -78,18 +80,19 @@ fn is_alarm(member: &MemberVerdict) -> bool {
 /// raises it and checks the result.
 async fn use_version(node: Node<Register>, client: u64, number: u64, version: u32) {
     let command = Command::new(client, number, REGISTER, Change::Versioned(version));
-    let result = match track(node.id(), command.id(), node.propose(command)).await {
+    let result = match track(node.id(), command.id(), request!(once node.propose(command))).await {
         Ok(_) => return count_event("commands of later versions"),
         Err(Error::NotUpgraded { .. }) => {
             count_event("commands refused for their version");
-            node.raise_version(version).await
+            request!(once node.raise_version(version)).await
         }
         Err(error) => Err(error),
     };
 
     match result {
         Ok(()) => {
-            let reached = tolerate(node.id(), node.read(Register::version).await);
+            let reached =
+                tolerate(node.id(), request!(idempotent node.read(Register::version)).await);
             ensure(
                 reached.is_none_or(|reached| reached >= version),
                 "versions rise once and in order",
@@ -122,7 +125,7 @@ pub(super) async fn check_at_end(members: &[Member]) {
         );
     }
 
-    match node.raise_version(Register::STATE_VERSION).await {
+    match request!(once node.raise_version(Register::STATE_VERSION)).await {
         Err(error @ Error::NotUpgraded { .. }) => {
             report!("versions rise once and in order", "after all faults have ended, {error}");
         }

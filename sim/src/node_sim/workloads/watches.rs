@@ -10,10 +10,11 @@ use crate::node_sim::context::conditions::uses_store;
 use crate::node_sim::context::findings::{
     count_event, ensure, has_violation, report, report_violation,
 };
-use crate::node_sim::context::limits;
+use crate::node_sim::context::{limits, timeline};
 use crate::node_sim::schedule::call::Call;
 use crate::node_sim::world::member::Member;
 use crate::node_sim::world::register::{Latest, Register};
+use crate::node_sim::world::requests::request;
 use holm_raft_core::bug;
 use holm_raft_core::limit::Limit;
 use holm_runtime::{Node, ReadOptions, ReadResult};
@@ -87,6 +88,7 @@ pub(crate) async fn follow(
             mirror.poll(&node, member.node, acknowledged).await;
         }
         sleep(random_pause(&mut random)).await;
+        timeline::wait_while_frozen().await;
     }
 }
 
@@ -115,7 +117,7 @@ impl NodeClient {
         for _ in 0..call.count {
             let choice = usize::try_from(self.next_random() % CALL_TIMEOUTS_MS.len() as u64);
             let limit = Duration::from_millis(CALL_TIMEOUTS_MS[choice.expect("small value")]);
-            let count = match timeout(limit, watch.next()).await {
+            let count = match timeout(limit, request!(patient node, watch.next())).await {
                 Ok(Some(count)) => count,
                 Ok(None) => break,
                 Err(_) => {
@@ -151,15 +153,19 @@ impl Mirror {
         });
         let Some(mut watch) = tolerate(member_id, watch) else { return };
 
-        match timeout(WATCH_TIMEOUT, watch.next()).await {
+        match timeout(WATCH_TIMEOUT, request!(patient node, watch.next())).await {
             Ok(Some(update)) => self.apply(update, member_id),
             // The member has stopped.
             Ok(None) => {}
             Err(_) => {
                 // If the table has changed by now, the watch must fire at once.
-                let current = node.read_local(|register| register.latest().revision()).await;
+                let current =
+                    request!(idempotent node.read_local(|register| register.latest().revision()))
+                        .await;
                 let is_newer = current.is_ok_and(|current| current.value > revision);
-                if is_newer && timeout(READY_TIMEOUT, watch.next()).await.is_err() {
+                if is_newer
+                    && timeout(READY_TIMEOUT, request!(patient node, watch.next())).await.is_err()
+                {
                     report!(
                         WATCH_WAKES,
                         "member {member_id} has changes since {revision}, but its watch did not fire"
@@ -177,7 +183,7 @@ impl Mirror {
         let query =
             move |register: &Register| (register.applied(), Update::since(register, revision));
         let Some(ReadResult { value: (applied, update), .. }) =
-            tolerate(member_id, node.read_with(confirmation(), query).await)
+            tolerate(member_id, request!(idempotent node.read_with(confirmation(), query)).await)
         else {
             return;
         };

@@ -1,6 +1,7 @@
 //! [`AnyNode`], the handle to a member's node in code that works with both state machines.
 
 use super::register::Register;
+use super::requests::request;
 use crate::node_sim::checkers::system_model::check_change;
 use holm_runtime::members::{Change, MembershipError};
 use holm_runtime::store::Store;
@@ -32,7 +33,7 @@ impl AnyNode {
     }
 
     pub(crate) async fn transfer(&self, to: Option<u64>) -> Result<u64, MembershipError> {
-        with_node!(self, node => node.transfer(to).await)
+        with_node!(self, node => request!(once node.transfer(to)).await)
     }
 
     pub(crate) async fn change_members(
@@ -40,7 +41,7 @@ impl AnyNode {
         change: Change,
         expect: Option<Index>,
     ) -> Result<Index, MembershipError> {
-        let result = with_node!(self, node => node.change_members(change.clone(), expect).await);
+        let result = with_node!(self, node => request!(once node.change_members(change.clone(), expect)).await);
         result.inspect(|index| check_change(&change, *index))
     }
 }

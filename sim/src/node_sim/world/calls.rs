@@ -38,6 +38,7 @@ struct Calls {
     failed: BTreeSet<u64>,
     /// How often in a row each member's current process has failed to remove each file.
     failed_removals: BTreeMap<(u64, String), u32>,
+    is_sync_point_outdated: BTreeMap<u64, bool>,
     /// The member that has reached the call at which it crashes.
     crashing: Option<u64>,
     crash_notifier: Rc<Notify>,
@@ -77,6 +78,11 @@ pub(super) fn record_start(member: u64, disk: &SimDisk) {
 /// Returns whether a call has failed or is about to in the member's process, which may then stop.
 pub(crate) fn has_failed(member: u64) -> bool {
     Calls::with(|calls| calls.failed.contains(&member))
+}
+
+/// Returns whether a member's disk has refused the latest update of its log's sync point.
+pub(crate) fn is_sync_point_outdated(member: u64) -> bool {
+    Calls::with(|calls| calls.is_sync_point_outdated.get(&member) == Some(&true))
 }
 
 /// Returns whether a file may remain, because the member has tried twice to remove it.
@@ -122,6 +128,9 @@ fn apply_effect(member: u64, disk: &SimDisk, method: &'static str, file: &str) -
             None => _ = calls.failed_removals.remove(&file),
         });
     }
+    if file == "committed" && (method == "write" || effect.is_some()) {
+        Calls::with(|calls| calls.is_sync_point_outdated.insert(member, effect.is_some()));
+    }
     let Some(effect) = effect else { return Ok(()) };
 
     // A member must outlast these on any file system. Only the device knows if they need space.
@@ -134,7 +143,7 @@ fn apply_effect(member: u64, disk: &SimDisk, method: &'static str, file: &str) -
     record_fault();
 
     // These calls can't report an error, so they explain no stop.
-    if !["free_bytes", "reclaim", "will_overwrite"].contains(&method) {
+    if !["free_bytes", "will_overwrite"].contains(&method) {
         Calls::with(|calls| calls.failed.insert(member));
     }
 

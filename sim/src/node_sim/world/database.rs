@@ -8,9 +8,9 @@
 //! - Two images of one state differ, and are written and read in pieces of any size.
 //! - Any call may fail, and a failed commit or sync may have taken effect.
 //!
-//! It checks that Holm calls it in the documented order. The register's own checks show that no
-//! command is lost or applied twice.
+//! The register's own checks show that no command is lost or applied twice.
 
+use super::application::Callback;
 use super::register::{Command, Register, UNEXPLAINED};
 use crate::common::random::Random;
 use crate::node_sim::context::conditions::{has_adversarial_databases, uses_databases};
@@ -27,7 +27,6 @@ use std::time::Duration;
 /// The error with which a call ends its process.
 pub(crate) const CRASH: &str = "a simulated crash";
 const EXISTING_DATA: &str = "existing data is neither used nor lost";
-const CALL_ORDER: &str = "a database is called as documented";
 
 /// A connection writes one in this many commits to its files: all, some, or none before a sync.
 const WRITE_BACK_PERIODS: [u64; 4] = [1, USUAL_WRITE_BACK_PERIOD, 10, u64::MAX];
@@ -70,8 +69,8 @@ pub(crate) struct Connection {
     files: Files,
     receipts: Receipts,
     /// The argument of the latest `set_state_version`.
-    version: Option<u32>,
-    phase: Phase,
+    pub(super) version: Option<u32>,
+    pub(super) phase: Phase,
     write_back_period: u64,
     /// The contents before a load that no sync has followed.
     before_load: Option<Contents>,
@@ -84,6 +83,16 @@ pub(super) enum Phase {
     Transaction,
     /// After an error or a rollback, the member must stop.
     Closed,
+}
+
+impl Phase {
+    pub(super) const fn describe(self) -> &'static str {
+        match self {
+            Self::Idle => "outside a transaction",
+            Self::Transaction => "inside a transaction",
+            Self::Closed => "after an error or a rollback",
+        }
+    }
 }
 
 impl Files {
@@ -247,19 +256,6 @@ impl Register {
         });
     }
 
-    /// Checks that `method` is called in the `expected` phase, if the state is in a database.
-    pub(super) fn check_phase(&self, method: &str, expected: Phase) {
-        let Some(Connection { phase, .. }) = self.connection else { return };
-        ensure(phase == expected, CALL_ORDER, || {
-            let time = match phase {
-                Phase::Idle => "outside a transaction",
-                Phase::Transaction => "inside a transaction",
-                Phase::Closed => "after an error or a rollback",
-            };
-            format!("a database gets a call of `{method}` {time}")
-        });
-    }
-
     /// Fails a call, after which the database must get no other.
     fn fail(&mut self) -> StateResult<()> {
         self.database().phase = Phase::Closed;
@@ -308,7 +304,7 @@ impl DurableStateMachine for Register {
     type View = Self;
 
     fn receipts(&mut self) -> StateResult<Vec<Vec<u8>>> {
-        self.check_phase("receipts", Phase::Idle);
+        self.enter(Callback::Receipts);
         self.count_call()?;
 
         // A database may return its receipts in any order.
@@ -321,23 +317,21 @@ impl DurableStateMachine for Register {
     /// Begins a transaction, which Holm must never do on data that did not come from its log.
     fn begin(&mut self) -> StateResult<()> {
         ensure(!self.is_unexplained(), EXISTING_DATA, || "the log is applied to it".to_owned());
-        self.check_phase("begin", Phase::Idle);
+        self.enter(Callback::Begin);
 
         self.database().phase = Phase::Transaction;
         self.count_call()
     }
 
     fn apply(&mut self, command: Command) -> StateResult<u64> {
-        self.check_phase("apply", Phase::Transaction);
         self.count_call()?;
-        self.check_version(self.version());
         Ok(StateMachine::apply(self, command))
     }
 
     /// Ends a transaction, and stores Holm's `receipt` for it under `key`. A commit need not be
     /// durable before the next sync, so only some are written to the files.
     fn commit(&mut self, key: u32, receipt: &[u8]) -> StateResult<()> {
-        self.check_phase("commit", Phase::Transaction);
+        self.enter(Callback::Commit);
         self.check_batches();
 
         let connection = self.database();
@@ -356,7 +350,7 @@ impl DurableStateMachine for Register {
     }
 
     fn sync(&mut self) -> StateResult<()> {
-        self.check_phase("sync", Phase::Idle);
+        self.enter(Callback::Sync);
         self.count_call()?;
 
         // No simulated time passes between a load and its sync, so no other crash falls there.
@@ -375,7 +369,7 @@ impl DurableStateMachine for Register {
     }
 
     fn view(&self) -> StateResult<Self> {
-        self.check_phase("view", Phase::Idle);
+        self.enter(Callback::View);
         self.check_readable()?;
         Ok(self.clone())
     }
@@ -411,7 +405,7 @@ impl DurableStateMachine for Register {
 
     /// Replaces the state with one that `save` has written, or simulates a crash halfway.
     fn load(&mut self, from: &mut dyn Read) -> StateResult<()> {
-        self.check_phase("load", Phase::Idle);
+        self.enter(Callback::Load);
 
         // A read into an empty buffer returns 0 before the end of the image.
         let mut bytes = vec![0; 1];
@@ -470,18 +464,12 @@ impl DurableStateMachine for Register {
     }
 
     fn advance(&mut self, to: Position) -> StateResult<()> {
-        self.check_phase("advance", Phase::Transaction);
-        self.check_version(self.version());
-        ensure(to.index > self.index, CALL_ORDER, || {
-            format!("a database at entry {} is advanced to entry {}", self.index, to.index)
-        });
-
         StateMachine::advance(self, to);
         self.count_call()
     }
 
     fn due(&self) -> StateResult<Option<Duration>> {
-        self.check_phase("due", Phase::Idle);
+        self.enter(Callback::Due);
         if let Some(connection) = self.connection.as_ref().filter(|_| has_adversarial_databases()) {
             connection.files.count_call()?;
         }
@@ -489,7 +477,6 @@ impl DurableStateMachine for Register {
     }
 
     fn on_new_epoch(&mut self, floor: u64) -> StateResult<()> {
-        self.check_phase("on_new_epoch", Phase::Transaction);
         StateMachine::on_new_epoch(self, floor);
         self.count_adversarial_call()
     }
@@ -499,7 +486,6 @@ impl DurableStateMachine for Register {
     }
 
     fn on_upgrade(&mut self, version: u32) -> StateResult<()> {
-        self.check_phase("on_upgrade", Phase::Transaction);
         StateMachine::on_upgrade(self, version);
         self.count_adversarial_call()
     }

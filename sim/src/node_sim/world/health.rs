@@ -2,13 +2,11 @@
 //! members have recovered.
 
 use super::any_node::{AnyNode, with_node};
-use super::diagnosis::DiagnosisChecker;
 use super::disk_faults::{is_flaky, sync_time};
 use super::host::Host;
 use super::member::{Member, configured};
 use super::network::Net;
 use super::older_builds::is_outdated;
-use super::reports::ReportChecker;
 use super::separate;
 use crate::common::schedule::Mode;
 use crate::node_sim::checkers::confirmations;
@@ -83,8 +81,6 @@ pub(crate) async fn monitor(plan: Arc<Plan>, net: Net, members: Rc<Vec<Member>>)
 
     let mut previous_configurations = Vec::new();
     let mut histories = Histories::default();
-    let mut diagnoses = DiagnosisChecker::new(&plan);
-    let mut reports = ReportChecker::new(&plan);
     loop {
         // A membership change may remove the leader or a relay.
         let in_force = configurations::in_force();
@@ -108,8 +104,6 @@ pub(crate) async fn monitor(plan: Arc<Plan>, net: Net, members: Rc<Vec<Member>>)
         confirmations::sample();
         members.iter().for_each(sample_applied);
         check_split_alarms(&mut histories, &members);
-        diagnoses.sample(&net, &members);
-        reports.sample(&members);
         sleep(plan.sample_interval()).await;
     }
 }

@@ -93,10 +93,6 @@ pub(crate) struct MemberState {
     pub(crate) durable_index: AtomicU64,
     /// The number of disk operations after which each process crashes, during a `crash-after`.
     crash_after: Mutex<Option<u64>>,
-    /// The seed of the latest process's own settings.
-    settings_seed: AtomicU64,
-    /// Whether the operator leaves the settings as they are at a start, and makes no mistake.
-    pub(super) is_left_alone: AtomicBool,
 }
 
 impl Member {
@@ -155,8 +151,6 @@ impl Member {
             has_disk_errors: AtomicBool::new(false),
             durable_index: AtomicU64::new(0),
             crash_after: Mutex::default(),
-            settings_seed: AtomicU64::new(0),
-            is_left_alone: AtomicBool::new(false),
         });
 
         let effects =
@@ -329,11 +323,6 @@ impl Member {
         !self.host.is_reserved() && !disk_faults::has_procedure(self.node)
     }
 
-    /// Returns whether the disk is stalled, is short of space, or fails or delays calls at random.
-    pub(crate) fn has_faulty_disk(&self) -> bool {
-        self.disk().is_faulty() || disk_faults::is_flaky(self.node)
-    }
-
     /// Cuts the machine's power and replaces its disk by an empty one. Pending jobs of the old disk
     /// still finish.
     pub(crate) fn wipe(&self) {
@@ -443,11 +432,6 @@ impl Member {
 
         *self.state.crash_after.lock().expect("lock is not poisoned") = operations;
         self.disk().stop_after_name_changes(0, operations.unwrap_or(NEVER).min(NEVER));
-    }
-
-    /// Makes all later processes start like the current one.
-    pub(crate) fn leave_alone(&self) {
-        self.state.is_left_alone.store(true, Ordering::Relaxed);
     }
 
     /// Tolerates stops and failed starts, until a call of `end_disk_errors`.
@@ -608,12 +592,7 @@ impl MemberState {
             if let Some(topology) = &*self.joined_topology.lock().expect("lock is not poisoned") {
                 config.topology.clone_from(topology);
             }
-            vary_settings(&mut config, &shared.plan.settings, || {
-                if !self.is_left_alone.load(Ordering::Relaxed) {
-                    self.settings_seed.store(env.entropy.draw(), Ordering::Relaxed);
-                }
-                self.settings_seed.load(Ordering::Relaxed)
-            });
+            vary_settings(&mut config, &shared.plan.settings, || env.entropy.draw());
 
             // A member that verifies only its log's tail finds older corruption later, and stops.
             let corruptions = ["flip-bit", "corrupt-log", "misdirect-write", "ignore-syncs"];

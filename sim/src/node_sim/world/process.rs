@@ -147,7 +147,6 @@ impl MemberState {
             && settings.mode == Mode::Within
             && self.plan().is_mixed()
             && self.storage == StorageKind::Disk
-            && !self.is_left_alone.load(Ordering::Relaxed)
             && !uses_store();
         if !is_chosen || !is_possible || self.host.random().one_in(2) {
             return None;

@@ -1,5 +1,6 @@
 //! The slow, limited and unreliable receiver to which each leader delivers its events.
 
+use super::application::Callback;
 use super::register::{Change, Command, Register};
 use crate::common::random::Random;
 use crate::node_sim::checkers::events::{AT_LEAST_ONCE, History};
@@ -42,6 +43,8 @@ pub(super) fn spawn_delivery(node: &Node<Register>) {
 
 /// Sends a batch to the receiver. A failover can interrupt the request or the response.
 async fn send(mut batch: Batch<u64>, latency_ms_max: u64, mut random: Random) -> StateResult<()> {
+    Register::default().enter(Callback::Deliver(batch.events.len(), batch.gap.is_some()));
+
     let is_healed = Receiver::with(|receiver| receiver.is_healed);
     let latency = Duration::from_millis(if is_healed { 0 } else { random.below(latency_ms_max) });
     sleep(latency).await;

@@ -3,17 +3,16 @@
 //! replicas after the same number of commands, so a divergence is detected at the first differing
 //! command.
 
-use super::database::{Connection, Phase};
-use super::separate;
+use super::application::Callback;
+use super::database::Connection;
 use crate::checkers::linearizable::OperationKind;
 use crate::common::excuse::Excuse;
 use crate::node_sim::checkers::events::History;
+use crate::node_sim::checkers::outcomes;
 use crate::node_sim::checkers::outcomes::CommandId;
-use crate::node_sim::checkers::{application, outcomes};
 use crate::node_sim::context::builds::Build;
 use crate::node_sim::context::conditions::setting;
 use crate::node_sim::context::findings::report;
-use crate::node_sim::context::running::current_member;
 use crate::node_sim::context::state_faults::StateFaults;
 use crate::node_sim::context::{RunState, limits};
 use holm_runtime::{Applied, Index, Outbox, Position, StateMachine, Table};
@@ -151,7 +150,7 @@ impl Register {
     }
 
     pub(crate) fn value(&self, register: u64) -> u64 {
-        self.check_phase("read", Phase::Idle);
+        self.enter(Callback::Read);
         self.values.get(&register).copied().unwrap_or(0)
     }
 
@@ -274,6 +273,8 @@ impl StateMachine for Register {
     /// value, or the new sum for an addition. Reports a violation if the command was already
     /// applied or if its fencing token is outdated.
     fn apply(&mut self, command: Command) -> u64 {
+        self.enter(Callback::Apply);
+
         // Events have a checker of their own, and an acknowledgement may be repeated.
         match command.change {
             Change::Publish(count) => return self.publish(count, command.number),
@@ -329,10 +330,8 @@ impl StateMachine for Register {
     }
 
     fn on_upgrade(&mut self, version: u32) {
-        let previous = std::mem::replace(&mut self.version, version);
-        if version != previous + 1 {
-            report!(VERSIONS, "version {previous} is upgraded to {version}");
-        }
+        self.enter(Callback::OnUpgrade(version));
+        self.version = version;
     }
 
     fn holm_database(&mut self) -> Option<holm_state::durable::Database<'_, Self>> {
@@ -340,6 +339,7 @@ impl StateMachine for Register {
     }
 
     fn snapshot(&self) -> Self {
+        self.enter(Callback::Snapshot);
         self.clone()
     }
 
@@ -354,12 +354,8 @@ impl StateMachine for Register {
     /// Expires the table's entries up to the new log time, and checks that exactly the entries
     /// within their TTL remain.
     fn advance(&mut self, position: Position) {
+        self.enter(Callback::Advance(position));
         self.check_batches();
-
-        // Copies and separate clusters have logs of their own.
-        if current_member() != 0 && !separate::is_separate(current_member()) {
-            application::check_advance(self.index, position);
-        }
 
         let is_live = |row: &holm_runtime::TableEntry<'_, u64, Latest>| {
             row.value.is_some_and(|(_, applied_at)| position.time < *applied_at + LATEST_TTL)
@@ -382,6 +378,7 @@ impl StateMachine for Register {
 
     /// Raises the table's revision after a recovery or a restore, so that no revision is reused.
     fn on_new_epoch(&mut self, min_revision: u64) {
+        self.enter(Callback::OnNewEpoch(min_revision));
         self.latest.raise_revision(min_revision);
         self.outbox.on_new_epoch(min_revision);
     }

@@ -15,6 +15,7 @@ use crate::node_sim::faults::Nemesis;
 use crate::node_sim::workloads::tokens::{VALID_ACCEPTED, tolerate_in_session};
 use crate::node_sim::world::host::WallClockError;
 use crate::node_sim::world::member::{Member, configured};
+use crate::node_sim::world::requests::request;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
@@ -112,7 +113,9 @@ async fn revoke(nemesis: &Nemesis, member: &Member, stolen: String) -> Option<Th
 
     for _ in 0..ATTEMPTS {
         let node = wait_for_node(nemesis, member).await?;
-        if tolerate_in_session(member.node, node.revoke_sessions(THIEF).await).is_some() {
+        if tolerate_in_session(member.node, request!(patient node.revoke_sessions(THIEF)).await)
+            .is_some()
+        {
             let revoked_at = Instant::now();
             return Some(Theft { tokens: vec![stolen], revoked_at, skipped: Duration::ZERO });
         }

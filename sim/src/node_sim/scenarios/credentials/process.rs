@@ -6,10 +6,11 @@ use crate::node_sim::context::disturbances::{Disturbances, SAMPLE_INTERVAL};
 use crate::node_sim::context::findings::{ensure, report};
 use crate::node_sim::context::wait_until;
 use crate::node_sim::faults::Nemesis;
-use crate::node_sim::workloads::clients::{may_time_out, tolerate};
+use crate::node_sim::workloads::clients::tolerate;
 use crate::node_sim::workloads::tokens::{self, VALID_ACCEPTED, tolerate_in_session};
 use crate::node_sim::world::member::Member;
 use crate::node_sim::world::register::Register;
+use crate::node_sim::world::requests::{may_time_out, request};
 use holm_runtime::Node;
 use holm_runtime::session::{SessionOptions, Sessions};
 
@@ -26,13 +27,14 @@ impl<'a> Process<'a> {
     /// Waits until a member has replayed its log. Returns `None` only with an excuse.
     pub(super) async fn of(nemesis: &'a Nemesis, member: &'a Member) -> Option<Self> {
         let node = wait_for_node(nemesis, member).await?;
-        tolerate(member.node, node.read_local(|_| ()).await)?;
+        tolerate(member.node, request!(patient node.read_local(|_| ())).await)?;
 
         // Other values for the keys would replace those of the clients.
         let SessionOptions { rotation, grace, .. } = tokens::options();
         let defaults = SessionOptions::new("visit");
         let options = SessionOptions { life: LIFE, rotation, grace, ..defaults };
-        let sessions = tolerate_in_session(member.node, node.sessions(options).await)?;
+        let sessions =
+            tolerate_in_session(member.node, request!(patient node.sessions(options)).await)?;
         Some(Self { nemesis, member, node, sessions })
     }
 

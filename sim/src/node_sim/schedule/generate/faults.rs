@@ -1,5 +1,6 @@
 //! Generates the faults and the operator actions of a plan. Times are in microseconds.
 
+use super::features::State;
 use super::{Actions, RATE_MAX, RATE_MIN, SLOW_MEMBER};
 use crate::common::random::Random;
 use crate::common::schedule::Mode;
@@ -32,7 +33,7 @@ pub(super) fn random_faults(
     mode: Mode,
     random: &mut Random,
 ) -> Vec<(u64, Action)> {
-    const OPERATOR_ACTIONS: RangeInclusive<u64> = 2..=10;
+    const OPERATOR_ACTIONS: RangeInclusive<u64> = 1..=5;
     const FEW_FAULTS: RangeInclusive<u64> = 1..=4;
     const MANY_FAULTS: RangeInclusive<u64> = 4..=14;
 
@@ -118,6 +119,39 @@ impl Plan {
         }
     }
 
+    /// Adds a freeze, and a few faults that are in progress at its time, or have just ended.
+    pub(super) fn add_freeze(&mut self, random: &mut Random) {
+        const KEYWORDS: &str = "cut partition isolate isolate-island kill power-cut pause wipe \
+                                stall fill-disk slow-disk";
+        const HEAD_START_MICROS: RangeInclusive<u64> = 2_000..=200_000;
+
+        let keywords: Vec<_> = KEYWORDS.split(' ').collect();
+        let links = self.linked_pairs();
+        let time = random.between(*HEAD_START_MICROS.end(), self.settings.faults_end);
+        self.add(time, Action::Freeze {});
+
+        // Commits stall only if several disks fail while all members run.
+        if random.one_in(3) {
+            for member in (1..=self.founders()).filter(|_| random.one_in(2)).collect::<Vec<_>>() {
+                let lasting = *HEAD_START_MICROS.end();
+                let faults =
+                    [Action::Stall { member, lasting }, Action::FillDisk { member, lasting }];
+                self.add(time - lasting / 2, faults[usize::from(random.one_in(3))].clone());
+            }
+            return;
+        }
+
+        for _ in 0..random.between(1, 3) {
+            let keyword = random.pick(&keywords);
+            let head_start = random.logarithmic(HEAD_START_MICROS);
+
+            // A wiped member must be running again to be seen with its empty disk.
+            let lasting = if keyword == "wipe" { head_start / 2 } else { 2 * head_start };
+            let fault = random_action(keyword, self, &links, random);
+            self.add(time - head_start, fault.with("lasting", lasting));
+        }
+    }
+
     /// Adds outages: groups of faults that last until the cluster has made progress despite them.
     /// Also keeps every clock within the drift that leases tolerate.
     pub(super) fn add_outages(&mut self) {
@@ -175,12 +209,12 @@ fn crash_points(plan: &Plan) -> Actions {
 }
 
 /// Generates faults of state machines. Each begins at a member that was just made the leader.
-pub(super) fn state_faults(plan: &Plan) -> Actions {
+pub(super) fn state_faults(plan: &Plan, state: State) -> Actions {
     const DOWNTIME_MICROS: u64 = 1_000_000;
 
     let random = &mut Random::new(plan.settings.seed, streams::STATE_FAULTS);
     let founders = plan.founders();
-    let has_database = plan.uses_databases() && !plan.uses_store();
+    let has_database = plan.uses_databases() && state == State::Registers;
     let mut actions = Actions::new();
 
     for fault in StateFault::ALL {

@@ -1,16 +1,13 @@
-//! Generates short plans, each with one procedure that writes files, or with one workload.
+//! Generates short plans, each with one procedure that writes files, or with one feature.
 //!
 //! A mixed run spends most of its time on what is unrelated to any given rare state. A short run
 //! has three or four members, lasts about a second, and lowers limits to their smallest values.
 //! Times are in microseconds.
 
-use super::calls::State;
 use super::faults::random_action;
-use super::features::Feature;
-use super::requests::{self, random_requests};
+use super::features::{BRIEF, State};
 use crate::common::outage;
 use crate::common::random::Random;
-use crate::common::schedule::Mode;
 use crate::common::schedule::actions::AnyAction;
 use crate::common::units::{MILLISECOND, SECOND};
 use crate::node_sim::schedule::topologies::Shape;
@@ -26,7 +23,7 @@ const ABSENCE: u64 = 500 * MILLISECOND;
 /// The client of a procedure's own requests.
 const OPERATOR: u64 = 40;
 
-/// Adds the steps of a procedure or a workload to a plan that has writes and reads.
+/// Adds the steps of a procedure to a plan.
 type Addition = fn(&mut Plan, &mut Random);
 
 /// The procedures that write files, by name. Each plan also appends entries, takes snapshots and
@@ -51,17 +48,6 @@ pub(crate) const PROCEDURES: [(&str, Addition); 11] = [
     ("upgrade", Plan::add_upgrade),
 ];
 
-const WORKLOADS: [Addition; 8] = [
-    |plan, _| plan.add_calls_for(State::Store),
-    |plan, _| plan.add_calls_for(State::Store),
-    |plan, _| plan.add_calls_for(State::Registers),
-    |plan, random| plan.add_feature(Feature::Events, 0, random),
-    |plan, random| plan.extend(requests::tickets(plan, random)),
-    |plan, random| plan.extend(requests::claims(plan, random)),
-    |plan, random| plan.extend(requests::sessions(plan, random)),
-    |plan, random| plan.extend(requests::backups(plan, random)),
-];
-
 impl Plan {
     /// Returns the name of a seed's procedure, and a plan with that procedure and no other fault.
     /// Consecutive seeds have different procedures.
@@ -71,25 +57,34 @@ impl Plan {
 
         let mut plan = Self::short_cluster(seed, random);
         add(&mut plan, random);
-        (name, plan.completed())
+        (name, plan.with_requests(State::Registers, &[]).completed())
     }
 
-    /// Returns a plan with one procedure or one workload, and a few random faults.
+    /// Returns a plan with one feature or one procedure, and a few random faults.
     pub(crate) fn short(seed: u64) -> Self {
         let random = &mut Random::new(seed, streams::PLAN);
-        let procedures = PROCEDURES.iter().map(|(_, add)| *add);
-        let additions: Vec<_> = WORKLOADS.into_iter().chain(procedures).collect();
-
-        // The faults come first, because some workloads send requests around them.
         let mut plan = Self::short_cluster(seed, random);
+        plan.settings.varied_timeouts = random.one_in(2);
         plan.add_few_faults(random);
-        additions[position(seed, additions.len())](&mut plan, random);
-        plan.add_failures_and_retries(random);
         plan.add_flaky_disks();
+
+        let turn = position(seed, BRIEF.len() + PROCEDURES.len());
+        let mut plan = if let Some(feature) = BRIEF.get(turn) {
+            plan.with_requests(feature.state.unwrap_or(State::Registers), &[*feature])
+        } else {
+            let (_, add) = PROCEDURES[turn - BRIEF.len()];
+            add(&mut plan, random);
+            plan.with_requests(State::Registers, &[])
+        };
+
+        plan.add_failures_and_retries(random);
+        if random.one_in(4) {
+            plan.add_freeze(random);
+        }
         plan.completed()
     }
 
-    /// Generates a small cluster with writes and reads. Its commands soon fill a segment.
+    /// Generates a small cluster, whose commands soon fill a segment.
     fn short_cluster(seed: u64, random: &mut Random) -> Self {
         let settings = Settings {
             seed,
@@ -112,7 +107,6 @@ impl Plan {
         if random.one_in(4) {
             plan.add_witness();
         }
-        plan.extend(random_requests(&plan, Mode::Within, random));
         plan
     }
 
@@ -136,17 +130,8 @@ impl Plan {
         }
     }
 
-    fn completed(mut self) -> Self {
-        self.settings.adversarial_databases = self.uses_databases();
-        for (_, step) in &mut self.steps {
-            step.normalize();
-        }
-        self.steps.sort();
-        self
-    }
-
     fn add_staged_restore(&mut self, random: &mut Random) {
-        self.add_feature(Feature::Restore, 0, random);
+        self.add_restore(random);
         self.settings.faults_during_formation = true;
     }
 

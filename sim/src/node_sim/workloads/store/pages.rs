@@ -14,6 +14,7 @@ use crate::common::random::Random;
 use crate::node_sim::context::findings::{count_event, report};
 use crate::node_sim::schedule::call::{Call, CallKind};
 use crate::node_sim::workloads::clients::NodeClient;
+use crate::node_sim::world::requests::request;
 use holm_raft_core::limit::{self, Limit};
 use holm_runtime::Node;
 use holm_runtime::store::Store;
@@ -114,13 +115,16 @@ impl Reader {
     /// Returns a member's store: at once during a listing, and otherwise once it has changed.
     async fn fetch(&self, node: &Node<Store>) -> Option<Store> {
         if !self.is_complete() {
-            return node.read_local(Store::clone).await.ok().map(|read| read.value);
+            return request!(idempotent node.read_local(Store::clone))
+                .await
+                .ok()
+                .map(|read| read.value);
         }
 
         let seen = self.revision;
         let changed = move |store: &Store| (store.revision() > seen).then(|| store.clone());
         let mut watch = node.watch(changed).ok()?;
-        timeout(WATCH_TIMEOUT, watch.next()).await.ok()?
+        timeout(WATCH_TIMEOUT, request!(patient node, watch.next())).await.ok()?
     }
 
     /// Reads the next page from a store, checks it, and applies it to the copy.

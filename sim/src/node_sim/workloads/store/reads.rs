@@ -16,6 +16,7 @@ use crate::node_sim::context::findings::{count_event, ensure, report};
 use crate::node_sim::context::limits;
 use crate::node_sim::schedule::call::Call;
 use crate::node_sim::workloads::clients::NodeClient;
+use crate::node_sim::world::requests::{self, request};
 use bytes::Bytes;
 use holm_raft_core::limit::Limit;
 use holm_runtime::store::Store;
@@ -181,7 +182,7 @@ fn check_read(member: u64, read: &ReadResult<Store>, min_index: u64, key: &str) 
 impl NodeClient {
     /// Reads a member's store with any consistency, and checks it. Returns the read's log index.
     pub(super) async fn read_store(&self, call: Call, random: &mut Random) -> Option<u64> {
-        let node = self.member(call.at).running_store()?;
+        let node = requests::connect(self.member(call.at).running_store()?);
         let committed = with_model(Model::last_index);
         let (consistency, min_index) = random.pick(&[
             (Consistency::Linearizable, committed),
@@ -190,7 +191,7 @@ impl NodeClient {
             (Consistency::Local, 0),
         ]);
 
-        let read = node.read_with(ReadOptions { consistency, timeout: None }, Store::clone).await;
+        let read = request!(idempotent node.read_with(ReadOptions { consistency, timeout: None }, Store::clone)).await;
         let read = read.inspect_err(|error| self.check_error(node.id(), error)).ok()?;
 
         check_read(node.id(), &read, min_index, &generate::key(call.key));
@@ -222,7 +223,8 @@ fn check_remaining_ttls(node: &Node<Store>, read: &ReadResult<Store>) {
 pub(super) async fn check_final_state(node: &Node<Store>) {
     let member = node.id();
     let committed = with_model(Model::last_index);
-    let read = match node.read_with(ReadOptions::default(), Store::clone).await {
+    let read = match request!(idempotent node.read_with(ReadOptions::default(), Store::clone)).await
+    {
         Ok(read) => read,
         Err(error) => {
             return report!("liveness", "member {member} serves no read: {error}");

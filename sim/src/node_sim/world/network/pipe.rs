@@ -3,6 +3,7 @@
 
 use super::{Net, NetworkState};
 use crate::common::random::Random;
+use crate::node_sim::context::activity::{self, Activity};
 use std::collections::{BTreeSet, VecDeque};
 use std::future::Future;
 use std::io;
@@ -358,6 +359,7 @@ impl NetworkState {
             disturbances.record_fault();
         }
 
+        activity::record_many(from, Activity::Byte, count as u64);
         let mut written = bytes[..count].to_vec();
         if count > 0 && link.flips_bit(random) {
             super::count_event("bits that flipped on a link");

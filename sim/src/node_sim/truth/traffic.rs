@@ -1,0 +1,114 @@
+//! Bounds what the members do while nothing changes, whatever fault lasts.
+
+use super::{NAME, Truth};
+use crate::node_sim::checkers::log_time;
+use crate::node_sim::checkers::system_model::SystemModel;
+use crate::node_sim::context::RunState;
+use crate::node_sim::context::activity::{self, Activity};
+use crate::node_sim::context::disturbances::Disturbances;
+use crate::node_sim::context::findings::{count_event, ensure};
+use crate::node_sim::context::{cluster, timeline};
+use crate::node_sim::world::any_node::with_node;
+use crate::node_sim::world::member::{Member, configured};
+use crate::node_sim::world::requests::request;
+use holm_runtime::StateMachine;
+use std::time::Duration;
+use tokio::time::sleep;
+
+// The bytes that one member may send for another: heartbeats with overviews, on each hop of their
+// route; pings and dials; and, once or for each entry and start, handshakes or a snapshot.
+const BYTES_PER_TICK: u64 = 60;
+const BYTES_PER_SECOND: u64 = 500;
+const BYTES_PER_CHANGE: u64 = 8_000;
+/// The lines that one member may log about another, once or for each entry and start.
+const LINES_PER_CHANGE: u64 = 5;
+/// The disk operations with which an idle member releases the spare space of its log.
+const CLEANUP_OPERATIONS: u64 = 40;
+
+/// What the whole cluster has done so far.
+struct Totals {
+    entries: u64,
+    starts: u64,
+    terms: u64,
+    bytes: u64,
+    lines: u64,
+    snapshots: u64,
+    disk_operations: u64,
+}
+
+impl Truth<'_> {
+    fn totals(&self) -> Totals {
+        let sum = |kind| self.members.iter().map(|it| activity::count(it.node, kind)).sum();
+        Totals {
+            entries: log_time::last_index(),
+            starts: sum(Activity::Start),
+            terms: cluster::highest_term(),
+            bytes: sum(Activity::Byte),
+            lines: sum(Activity::LogLine),
+            snapshots: sum(Activity::Snapshot),
+            disk_operations: configured(self.members).map(|it| it.disk().operations()).sum(),
+        }
+    }
+
+    /// Returns whether anything is due to expire or to be delivered, which takes entries.
+    async fn has_pending_expiry(&self) -> bool {
+        /// These create session keys, which are rotated by their age, or events.
+        const ACTIONS: [&str; 5] =
+            ["update-session", "log-out", "rotate-keys", "revoke-key", "publish"];
+
+        let Some(node) = configured(self.members).find_map(Member::any_node) else { return true };
+        !self.is_calm()
+            || SystemModel::with(|model| model.has_pending_expiry())
+            || ACTIONS.into_iter().any(|keyword| self.plan.has_action(keyword))
+            || with_node!(node, node => request!(patient node.read(|state| state.due().is_some())).await)
+                != Ok(false)
+    }
+
+    /// Observes the cluster for `period`. Expiries still cause entries, and a database may crash.
+    pub(super) async fn check_traffic(&self, period: Duration) {
+        let may_write = self.has_pending_expiry().await;
+        let before = self.totals();
+        sleep(period).await;
+        let after = self.totals();
+
+        let settings = &self.plan.settings;
+        let pairs = settings.members * (settings.members - 1);
+        let seconds = period.as_secs() + 1;
+        let ticks = seconds * 1_000_000 / settings.tick;
+        let increase = |of: fn(&Totals) -> u64| of(&after).saturating_sub(of(&before));
+
+        // A restored cluster begins with a jump of its indexes and terms.
+        let changes = 1 + increase(|it| it.entries) + increase(|it| it.starts);
+        if changes.max(increase(|it| it.terms)) > u32::MAX.into() {
+            return;
+        }
+
+        let hops = if self.plan.is_full_mesh() && !self.net.has_cut() { 1 } else { 3 };
+        let bytes =
+            hops * ticks * BYTES_PER_TICK + seconds * BYTES_PER_SECOND + changes * BYTES_PER_CHANGE;
+        let is_quiet = self.is_calm() && !Disturbances::of_run().had_fault_within(period);
+
+        // A request from before a freeze may still be under way.
+        let entries_max =
+            if is_quiet && !may_write && !timeline::is_frozen() { 0 } else { u64::MAX };
+        let operations_max = entries_max.max(settings.members * CLEANUP_OPERATIONS);
+
+        // A lasting fault may cause a retry and a line each minute.
+        let retries = changes + seconds / 60;
+        for (amount, unit, max) in [
+            (increase(|it| it.bytes), "bytes", pairs * bytes),
+            (increase(|it| it.lines), "log lines", pairs * retries * LINES_PER_CHANGE),
+            (increase(|it| it.snapshots), "snapshots", settings.members * retries),
+            (increase(|it| it.terms), "elections", if is_quiet { 0 } else { 2 + retries }),
+            (increase(|it| it.entries), "entries", entries_max),
+            (increase(|it| it.disk_operations), "disk operations", operations_max),
+        ] {
+            ensure(amount <= max, NAME, || {
+                format!(
+                    "the members cause {amount} {unit} in {period:?} without a change, above {max}"
+                )
+            });
+        }
+        count_event("idle periods within their bounds");
+    }
+}
