@@ -309,8 +309,10 @@ impl Context {
     /// whether the member is healthy enough to lead and to follow.
     pub(crate) fn announcement(&self) -> Announcement {
         let mut announcement = self.raft.announcement();
-        announcement.can_lead &=
-            !self.is_stopping() && self.problem.is_none() && !self.awaits_state;
+        announcement.can_lead &= !self.is_stopping()
+            && self.problem.is_none()
+            && !self.awaits_state
+            && !self.lacks_space;
         announcement.can_follow = self.can_follow();
         announcement
     }
