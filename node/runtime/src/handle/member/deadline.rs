@@ -173,7 +173,7 @@ impl Deadline {
 
     /// Returns the time for which the request has waited. It may have failed before its timeout.
     fn waited(&self) -> Duration {
-        self.started_at.elapsed().min(self.timeout)
+        Duration::from_millis(millis(self.started_at.elapsed())).min(self.timeout)
     }
 
     /// Returns the timeout error for a request that has not taken effect.
