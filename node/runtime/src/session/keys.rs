@@ -90,7 +90,9 @@ impl<S: StateMachine> Keys<S> {
     /// [`SessionError::NoSecret`] if this member has no secret to encrypt keys with, or as for
     /// [`Node::propose`].
     pub async fn rotate(&self) -> Result<u32, SessionError> {
-        self.within_timeout(async { self.rotate_after(self.newest_number().await?).await }).await
+        let deadline = Deadline::new(self.node.handle.default_timeout());
+        let newest = self.newest_number().await?;
+        write_by(deadline, self.rotate_after(newest)).await
     }
 
     /// Returns the number of the newest key, or 0 if there is none.
@@ -138,32 +140,19 @@ impl<S: StateMachine> Keys<S> {
     /// # Errors
     /// [`SessionError::UnknownKey`], or as for [`rotate`](Self::rotate).
     pub async fn revoke(&self, key: u32) -> Result<(), SessionError> {
-        self.within_timeout(self.replace_and_revoke(key)).await
-    }
-
-    /// Limits all `steps` of a call to one request timeout.
-    async fn within_timeout<T>(
-        &self,
-        steps: impl Future<Output = Result<T, SessionError>>,
-    ) -> Result<T, SessionError> {
         let deadline = Deadline::new(self.node.handle.default_timeout());
-        deadline.run(steps).await.unwrap_or_else(|| Err(deadline.unknown().into()))
-    }
-
-    async fn replace_and_revoke(&self, key: u32) -> Result<(), SessionError> {
         let read_active = |state: &system::State, _| state.keys.active().map(|(active, _)| active);
         let active =
             self.node.handle.read_system(Consistency::Linearizable, read_active).await?.value;
 
         // After a rotation, an error must not tell the caller that nothing was changed.
-        let deadline = Deadline::new(self.node.handle.default_timeout());
         let mut effect = Effect::None;
         if active == Some(key) {
-            self.rotate().await?;
+            write_by(deadline, self.rotate()).await?;
             effect = Effect::Possible;
         }
 
-        let result = self.propose(keys::Command::Revoke { key }).await;
+        let result = write_by(deadline, self.propose(keys::Command::Revoke { key })).await;
         match result.map_err(|error| deadline.final_error(effect, error))? {
             keys::Reply::Done => Ok(()),
             keys::Reply::Unknown => Err(SessionError::UnknownKey { key }),
@@ -177,6 +166,14 @@ impl<S: StateMachine> Keys<S> {
             other => unreachable!("unexpected reply to a session key command: {other:?}"),
         }
     }
+}
+
+/// Limits the steps that may take effect to the rest of their call's timeout.
+async fn write_by<T, E: From<Error>>(
+    deadline: Deadline,
+    steps: impl Future<Output = Result<T, E>>,
+) -> Result<T, E> {
+    deadline.run(steps).await.unwrap_or_else(|| Err(deadline.unknown().into()))
 }
 
 /// Builds the public metadata of a stored session key.
