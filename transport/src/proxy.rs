@@ -311,7 +311,8 @@ impl ProxiedNetwork {
                     io::Error::other(Blocked { text, is_refusal: true })
                 }
                 // The gateway errors of RFC 9110, and the unreachable targets of RFC 1928.
-                TunnelError::HttpStatus(502..=504) | TunnelError::SocksReply(1 | 3..=6) => {
+                // Tinyproxy answers 500 for a target that it can't reach.
+                TunnelError::HttpStatus(500 | 502..=504) | TunnelError::SocksReply(1 | 3..=6) => {
                     io::Error::other(text)
                 }
                 _ => io::Error::other(Blocked { text, is_refusal: false }),

@@ -59,7 +59,7 @@ async fn recovery_is_refused_unless_proxy_has_tried_the_voter() {
 
     let mut proxy = cluster.network.attach(PROXY_HOST).listen(PROXY).await.unwrap();
     for (status, is_refused) in
-        [("407", true), ("403", true), ("501", true), ("", true), ("503", false)]
+        [("407", true), ("403", true), ("501", true), ("", true), ("500", false), ("503", false)]
     {
         let respond = async {
             let mut streams = Vec::new();
