@@ -495,7 +495,7 @@ fn save_atomically(
     last: &EntryId,
     write: impl FnOnce(&str) -> io::Result<Snapshot>,
 ) -> io::Result<Snapshot> {
-    // An earlier save may have been unable to remove its file.
+    // An earlier save may have been unable to remove its file. Copies must not pile up.
     for name in disk.list()?.iter().filter(|name| is_unfinished(name)) {
         remove_if_exists(disk, name)?;
     }
