@@ -11,6 +11,7 @@ use crate::common::schedule::actions::AnyAction;
 use crate::common::schedule::deviation::DEVIATIONS;
 use crate::common::units::MILLISECOND;
 use crate::core_sim::schedule::Action;
+use crate::node_schedule::action::Action as NodeAction;
 use crate::node_schedule::{limits, overlaps};
 use crate::trace::keywords::reported_keyword;
 use std::collections::BTreeSet;
@@ -261,10 +262,15 @@ const ROLE_TRANSITIONS: [(&str, &str); 8] = [
 impl World {
     /// Returns the keywords under which this simulator counts its actions, each with its class.
     pub(crate) fn keywords(self) -> Vec<(&'static str, Class)> {
-        // The node simulator counts its scripted actions as events, or with a random kind.
+        // The node simulator counts its other scripted actions as events, or with a random kind.
+        let disk_faults = ["limit-disk", "flaky-disk", "slow-disk"];
         let kinds: Vec<_> = match self {
             Self::Core => Action::KINDS.iter().collect(),
-            Self::Node => crate::node_schedule::action::Action::random_kinds().collect(),
+            Self::Node => {
+                let kinds = NodeAction::KINDS.iter();
+                let scripted = kinds.filter(|kind| disk_faults.contains(&kind.keyword));
+                NodeAction::random_kinds().chain(scripted).collect()
+            }
         };
 
         let mut keywords: Vec<_> =

@@ -274,14 +274,17 @@ impl Planned {
     }
 
     /// Sleeps for the action's duration. A fault that is part of an outage then lasts until the
-    /// cluster has made progress despite it, and a steady one until the end of a freeze.
+    /// cluster has made progress despite it. For a steady fault, a freeze does not count.
     async fn sleep_for_duration(&self) {
-        sleep(Duration::from_micros(self.step.action.duration().unwrap_or(0))).await;
+        let micros = self.step.action.duration().unwrap_or(0);
+        if self.is_steady() {
+            timeline::wait_for(micros).await;
+        } else {
+            sleep(Duration::from_micros(micros)).await;
+        }
+
         while self.is_persisting.get() {
             sleep(outages::POLL_INTERVAL).await;
-        }
-        if self.is_steady() {
-            timeline::wait_while_frozen().await;
         }
     }
 }

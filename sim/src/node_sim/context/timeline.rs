@@ -52,3 +52,9 @@ pub(crate) async fn wait_until_due(started: Instant, micros: u64) {
         }
     }
 }
+
+/// Waits until the plan's time has advanced by `micros`.
+pub(crate) async fn wait_for(micros: u64) {
+    let delay = Timeline::with(|timeline| timeline.delay);
+    wait_until_due(Instant::now() - delay, micros).await;
+}

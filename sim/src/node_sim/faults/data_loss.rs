@@ -10,6 +10,7 @@ use crate::common::schedule::Mode;
 use crate::common::schedule::deviation;
 use crate::node_sim::context::cluster::{is_redundant, sync_count};
 use crate::node_sim::context::findings::{count_event, now, report};
+use crate::node_sim::context::timeline;
 use crate::node_sim::context::{configurations, wait_until};
 use crate::node_sim::schedule::Action;
 use crate::node_sim::world::calls;
@@ -203,12 +204,12 @@ impl Nemesis {
         let timeout = REPAIR_TIMEOUT.max(self.recovery_timeout());
         let is_repaired = || member.has_status(|status| status.role() != Role::Repairing);
 
-        // A long fault may keep the member from its leader.
+        // A long or frozen fault may keep the member from its leader.
         let began_at = now();
         let waited = || {
             Duration::from_micros(now().saturating_sub(self.scheduled_until.get().max(began_at)))
         };
-        while !is_repaired() && waited() < timeout {
+        while !is_repaired() && (timeline::is_frozen() || waited() < timeout) {
             sleep(POLL_INTERVAL).await;
         }
 

@@ -2,7 +2,7 @@
 //! [`Truth`].
 
 use super::{Nemesis, Planned};
-use crate::node_sim::context::findings::{count_event, ensure, report};
+use crate::node_sim::context::findings::{count_event, ensure, now, report};
 use crate::node_sim::context::{configurations, timeline, wait_until};
 use crate::node_sim::schedule::Action;
 use crate::node_sim::truth::Truth;
@@ -58,6 +58,7 @@ impl Nemesis {
             return;
         }
 
+        let remaining = self.scheduled_until.get().saturating_sub(now());
         timeline::freeze_during(async {
             let is_steady = || self.active.borrow().values().all(Planned::is_steady);
             if wait_until(limit, POLL_INTERVAL, is_steady).await {
@@ -67,6 +68,7 @@ impl Nemesis {
             }
         })
         .await;
+        self.prolong_faults(remaining);
     }
 
     /// Compares the members with the truth. If `is_thorough`, first writes to their disks, and

@@ -85,6 +85,7 @@ impl Plan {
             ("relays_alter", settings.relays_alter > 0 && !settings.encrypted, "encrypted links"),
             ("wide_area", settings.wide_area && has_small_segments, "`set segment_bytes 128KiB`"),
             ("slow_sync", settings.slow_sync > 0 && self.is_mixed(), "a `scenario`"),
+            ("scenario", settings.slow_sync == 0 && !self.is_mixed(), "a `slow_sync` above zero"),
             ("faulty_call", settings.faulty_call > 0 && has_no_call_fault, "a `call_fault`"),
             ("call_fault", !has_no_call_fault && !is_ordinary, ordinary),
             ("related_limits", settings.related_limits && !is_ordinary, ordinary),

@@ -1,18 +1,18 @@
 //! The rules for the diagnosis: it blames only what is so, and omits no fault.
 
-use super::{Truth, Verdict, is_running, reaches, require};
+use super::{Truth, Verdict, is_running, reaches, report_of, require};
 use crate::common::excuse::Excuse;
 use crate::node_sim::checkers::reachability::Reachability;
 use crate::node_sim::context::findings::{count_event, now};
 use crate::node_sim::context::{configurations, limits};
 use crate::node_sim::world::any_node::with_node;
-use crate::node_sim::world::disk_faults::{has_fault, sync_time};
+use crate::node_sim::world::disk_faults::{has_fault, was_full};
 use crate::node_sim::world::member::{Member, configured};
 use crate::node_sim::world::requests::request;
 use holm_raft_core::limit::Limit;
 use holm_runtime::DiskState;
 use holm_runtime::health::diagnosis::ProblemCode::{self, *};
-use holm_runtime::health::diagnosis::{self, Diagnosis, Problem, Severity};
+use holm_runtime::health::diagnosis::{self, Diagnosis, Problem};
 
 impl Truth<'_> {
     /// Asks one member for its diagnosis. The time selects the member, so that each gets its turn.
@@ -70,19 +70,26 @@ impl Truth<'_> {
             (EmptyStorage | NotMember | Refused, Some(member)) => !self.is_accepted(member),
             (Lagging, Some(member)) => !self.is_lost(member) && !self.is_calm(),
             (Unreachable, Some(member)) => !is_linked(member.node),
-            (DiskFull | DiskLow | DiskStalled, Some(member)) => has_fault(member.node),
 
-            // A member reports its last five syncs, however long ago they were.
-            (DiskSlow, Some(member)) => {
-                !sync_time(member.node).is_zero() || problem.severity == Severity::Warning
+            // `compare_report` has the rules for these fields.
+            (DiskFull, Some(member)) => member.has_status(|it| it.disk.state == DiskState::Full),
+            (DiskStalled, Some(member)) => {
+                member.has_status(|it| it.disk.state == DiskState::Stalled)
             }
-            (RolledBack | Diverged | RunsTwice | OtherEpoch | SecretMismatch | Split, _) => false,
+            (DiskSlow, Some(member)) => {
+                report_of(member).and_then(|it| it.writes).is_some_and(|it| it.disk_slow)
+            }
+            (DiskLow, Some(member)) => has_fault(member.node) && was_full(member.node),
 
             // These follow from the plan's settings.
             (FaultTolerance | StoreFull | DistantLeader | UpgradeHeldBack | DeliveryStalled, _) => {
                 true
             }
-            _ => !self.is_calm(),
+            (NotFormed | MembersUnknown | NoLeader | WritesMissing | QuorumFailed, _)
+            | (CommitStalled | WitnessActive | ReportMissing | Repairing | Starting | Stopped, _)
+            | (NotFollowing | StateMachine | NoRoute | LinkDown, _)
+            | (Unreachable | NotMember | Refused, None) => !self.is_calm(),
+            _ => false,
         }
     }
 
@@ -103,7 +110,9 @@ impl Truth<'_> {
         for member in configured(self.members) {
             let id = member.node;
             let is_linked = routes.is_some() && reaches(&graph, collector, id);
+            let is_member = configurations::latest_committed().member(id).is_some();
             match member.status().map(|status| status.disk.state) {
+                _ if !is_member => continue,
                 _ if routes.is_some() && !graph.contains(id) => expect(Unreachable, id)?,
                 Some(DiskState::Full) if is_linked => expect(DiskFull, id)?,
                 Some(DiskState::Stalled) if is_linked => expect(DiskStalled, id)?,

@@ -6,7 +6,7 @@ use crate::node_sim::context::activity::{self, Activity};
 use crate::node_sim::context::conditions::{is_witness, uses_databases};
 use crate::node_sim::context::findings::{event_count, may_be_corrupt};
 use crate::node_sim::context::running::muted;
-use crate::node_sim::world::disk_faults::has_fault;
+use crate::node_sim::world::disk_faults::{has_fault, only_lacks_space};
 use crate::node_sim::world::files::{kind_of, snapshot_index};
 use crate::node_sim::world::member::Member;
 use holm_runtime::Status;
@@ -19,8 +19,9 @@ const NEEDED: [&str; 3] = ["segment.wal", "committed", "witness"];
 
 impl Truth<'_> {
     pub(super) fn compare_files(&self, member: &Member, status: &Status) -> Verdict {
-        // A faulty disk holds up the jobs that create and remove files.
-        if member.is_in_memory() || has_fault(member.node) {
+        // A faulty disk holds up the jobs that create and remove files, unless it only lacks space.
+        let lacks_space = only_lacks_space(member.node);
+        if member.is_in_memory() || (has_fault(member.node) && !lacks_space) {
             return Ok(());
         }
 
@@ -33,7 +34,11 @@ impl Truth<'_> {
         for (kind, count) in counts {
             let expected = self.expected_count(member, status, &kind);
             let expected = expected.ok_or_else(|| format!("the file `{kind}` has no rule"))?;
-            require(expected.contains(&count), || format!("there are {count} files `{kind}`"))?;
+            let is_right = expected.contains(&count) || (lacks_space && count < *expected.start());
+            require(is_right, || format!("there are {count} files `{kind}`"))?;
+        }
+        if lacks_space {
+            return Ok(());
         }
 
         compare_log(member, status)?;

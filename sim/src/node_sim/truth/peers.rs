@@ -247,7 +247,7 @@ impl Truth<'_> {
                 })
             });
             require(has_quorum || !loss.keeps_quorum, || {
-                format!("`losses`: no quorum remains after {loss}")
+                format!("`losses` claims a quorum after losing {loss}, but none would remain")
             })?;
 
             // Beside a witness, a remaining voter must also have all entries.
@@ -255,7 +255,7 @@ impl Truth<'_> {
                 && (self.plan.witness().is_none() || self.is_calm())
                 && self.has_quorum_without(&[&loss.members[..], &faulty].concat());
             require(loss.keeps_quorum || !is_safe, || {
-                format!("`losses`: a quorum remains after {loss}")
+                format!("`losses` denies a quorum after losing {loss}, but one would remain")
             })?;
 
             let has_copy = self.members.iter().any(|other| {
@@ -265,7 +265,7 @@ impl Truth<'_> {
                     && cluster::was_durable(other.node, core.commit)
             });
             require(has_copy || !loss.keeps_writes, || {
-                format!("`losses`: no copy remains after {loss}")
+                format!("`losses` claims a copy after losing {loss}, but none would remain")
             })?;
         }
 

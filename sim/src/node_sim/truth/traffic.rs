@@ -22,6 +22,9 @@ const BYTES_PER_SECOND: u64 = 500;
 const BYTES_PER_CHANGE: u64 = 8_000;
 /// The lines that one member may log about another, once or for each entry and start.
 const LINES_PER_CHANGE: u64 = 5;
+/// The entries of the requests that began before a freeze, and those of expiries and deliveries.
+const PENDING_ENTRIES: u64 = 100;
+const ENTRIES_PER_SECOND: u64 = 2;
 /// The disk operations with which an idle member releases the spare space of its log.
 const CLEANUP_OPERATIONS: u64 = 40;
 
@@ -88,10 +91,13 @@ impl Truth<'_> {
             hops * ticks * BYTES_PER_TICK + seconds * BYTES_PER_SECOND + changes * BYTES_PER_CHANGE;
         let is_quiet = self.is_calm() && !Disturbances::of_run().had_fault_within(period);
 
-        // A request from before a freeze may still be under way.
-        let entries_max =
-            if is_quiet && !may_write && !timeline::is_frozen() { 0 } else { u64::MAX };
-        let operations_max = entries_max.max(settings.members * CLEANUP_OPERATIONS);
+        let entries_max = match is_quiet && !may_write && !timeline::is_frozen() {
+            true => 0,
+            false => PENDING_ENTRIES + seconds * ENTRIES_PER_SECOND,
+        };
+        let operations_max =
+            if entries_max == 0 { settings.members * CLEANUP_OPERATIONS } else { u64::MAX };
+        let elections_max = if is_quiet { 0 } else { 3 + increase(|it| it.starts) + seconds / 60 };
 
         // A lasting fault may cause a retry and a line each minute.
         let retries = changes + seconds / 60;
@@ -99,7 +105,7 @@ impl Truth<'_> {
             (increase(|it| it.bytes), "bytes", pairs * bytes),
             (increase(|it| it.lines), "log lines", pairs * retries * LINES_PER_CHANGE),
             (increase(|it| it.snapshots), "snapshots", settings.members * retries),
-            (increase(|it| it.terms), "elections", if is_quiet { 0 } else { 2 + retries }),
+            (increase(|it| it.terms), "elections", elections_max),
             (increase(|it| it.entries), "entries", entries_max),
             (increase(|it| it.disk_operations), "disk operations", operations_max),
         ] {

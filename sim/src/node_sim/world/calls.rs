@@ -135,6 +135,7 @@ fn apply_effect(member: u64, disk: &SimDisk, method: &'static str, file: &str) -
 
     // A member must outlast these on any file system. Only the device knows if they need space.
     if effect == Effect::NoSpace && ["create", "sync"].contains(&method) {
+        trace_note(|| format!("a call of {method}({file}) finds no space on member {member}"));
         disk.lack_space_once();
         return Ok(());
     }

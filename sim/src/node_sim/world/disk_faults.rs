@@ -189,6 +189,11 @@ pub(crate) fn has_fault(member: u64) -> bool {
     has(member, |_| true)
 }
 
+/// Returns whether the member's disk has a reduced capacity, and no other fault.
+pub(crate) fn only_lacks_space(member: u64) -> bool {
+    has_fault(member) && !has(member, |fault| !matches!(fault, DiskFault::Capacity(_)))
+}
+
 pub(crate) fn has_procedure(member: u64) -> bool {
     has(member, |fault| matches!(fault, DiskFault::Procedure))
 }

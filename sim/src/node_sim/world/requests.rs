@@ -218,6 +218,11 @@ impl Call {
         second: Result<T, E>,
     ) -> Result<T, E> {
         count_event("calls repeated");
+        let is_reused = second.node_error() == Some(&Error::KeyReused);
+        ensure(first.is_none() || !is_reused, "exactly once", || {
+            format!("the repetition of `{}` counts as another command", name_of(self.method))
+        });
+
         match first {
             Some(first) => second.or(first),
             // The cancelled attempt may still take effect.
