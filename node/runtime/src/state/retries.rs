@@ -421,6 +421,19 @@ mod tests {
     }
 
     #[test]
+    fn command_with_evicted_reply_still_counts_as_applied() {
+        let mut cache = cache_with_session();
+        let large = vec![0; RETAINED_REPLY_BYTES_MAX + 1];
+        cache.insert(&key("a", 1), LogTime(0), large.clone(), Index(8));
+        cache.insert_in_session(&position(1, 0), large, Index(9));
+        assert_eq!(cache.evict_large_replies(), 2);
+
+        let evicted = |index| Ok(Some(CachedReply { reply: SmallBytes::new(&[]), index }));
+        assert_eq!(cache.find(&key("a", 1), LogTime(1)), evicted(8));
+        assert_eq!(cache.find_in_session(&position(1, 0), LogTime(1)), evicted(9));
+    }
+
+    #[test]
     fn idle_session_expires_permanently() {
         let mut cache = cache_with_session();
         assert_eq!(cache.find_in_session(&position(1, 0), LogTime(99)), Ok(None));

@@ -165,29 +165,6 @@ async fn full_leader_transfers_without_data_loss() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn new_leader_does_not_repeat_entries_to_a_full_follower() {
-    let cluster = with_small_segments(3).started().await;
-    let [leader, full, other] = cluster.leader_and_followers().await;
-    cluster.disk(full).set_capacity(0);
-    propose(&cluster[leader], 0..60).await;
-    wait_for_disk(&cluster[full], DiskState::Full).await;
-
-    // The new leader has to probe the follower, which can't answer.
-    cluster[leader].transfer(Some(other)).await.unwrap();
-    propose(&cluster[other], 60..120).await;
-
-    let sent_to = |id: u64| {
-        let members = cluster[other].status_now().members;
-        members.iter().find(|member| member.node == id).unwrap().sent_bytes
-    };
-    tokio::time::sleep(TIMEOUT).await;
-    let before = [full, leader].map(sent_to);
-    tokio::time::sleep(TIMEOUT).await;
-    let (to_full, to_other) = (sent_to(full) - before[0], sent_to(leader) - before[1]);
-    assert!(to_full < 3 * to_other, "{to_full} bytes, and {to_other} to a healthy follower");
-}
-
-#[tokio::test(start_paused = true)]
 async fn stalled_leader_transfers_and_catches_up() {
     let cluster = with_small_segments(3).started().await;
     let [leader, other, _] = cluster.leader_and_followers().await;

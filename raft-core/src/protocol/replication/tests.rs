@@ -112,3 +112,29 @@ fn recalled_commit_applies_without_leader() {
         assert_eq!(poll(&mut raft).committed, Some(Index(1)..=Index(committed)), "{last}");
     }
 }
+
+#[test]
+fn probe_has_no_entries_for_a_follower_with_a_failed_disk() {
+    let id = |node| MemberId::new(NodeId(node), Incarnation(node));
+    let member = |node| Member { id: id(node), info: Bytes::new() };
+    let mut raft = Raft::start(Config::new(id(1), Boot(1), 1), Stored::default()).unwrap();
+    raft.step(Input::Form(Configuration::new([1, 2, 3].map(member))));
+    drain_log_times(&mut raft);
+
+    peers::connect(&mut raft, id(3));
+    let failed = Announcement { can_lead: false, can_follow: false, ..raft.announcement() };
+    raft.step(Input::Announcement { from: NodeId(3), announcement: Some(failed) });
+
+    let heartbeat = Body::Heartbeat { round: 1, commit: Index(0) };
+    for (term, body) in [(2, heartbeat), (2, Body::TimeoutNow), (3, Body::Voted(Ballot::Granted))] {
+        drain_log_times(&mut raft);
+        peers::deliver(&mut raft, Message { from: id(2), to: id(1), term: Term(term), body });
+    }
+
+    let entry_count = |outbound| match outbound {
+        Outbound::Entries { to, prev, last, .. } => Some((to.node.0, last.index.0 - prev.index.0)),
+        _ => None,
+    };
+    let probes: Vec<_> = poll(&mut raft).send.into_iter().filter_map(entry_count).collect();
+    assert_eq!(probes, [(2, 1), (3, 0)]);
+}

@@ -251,6 +251,13 @@ mod tests {
     }
 
     #[test]
+    fn shorter_grace_period_does_not_shorten_earlier_tokens() {
+        let mut keys = with_policy();
+        apply(&mut keys, Command::SetPolicy(RotationPolicy { rotation: 100, grace: 10 }), 1);
+        assert_eq!(keys.token_lifetime_ms_max(), 50 + TOKEN_LIFETIME_MARGIN_MS);
+    }
+
+    #[test]
     fn late_duplicate_does_not_rotate_again() {
         let mut keys = with_policy();
         apply(&mut keys, add(1), 10);
