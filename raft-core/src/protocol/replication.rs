@@ -19,6 +19,9 @@ use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use bytes::Bytes;
 
+/// The heartbeat rounds between two unanswered probes of a follower that can't store entries.
+const FUTILE_PROBE_PAUSE: u64 = 3;
+
 /// The state of a leader. The leader's lease is stored in [`Core`].
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Leader {
@@ -337,7 +340,8 @@ impl Core {
 
         // A member with a failed disk answers no probe, so each heartbeat would repeat its entries.
         let is_futile = needs_probe && !self.can_store(to.node);
-        let limit = if is_futile { prev.index } else { limit };
+        let (limit, round) =
+            if is_futile { (prev.index, round + FUTILE_PROBE_PAUSE) } else { (limit, round) };
 
         // The limit on bytes in flight may leave no room for an entry.
         let term = self.term;

@@ -114,7 +114,7 @@ fn recalled_commit_applies_without_leader() {
 }
 
 #[test]
-fn probe_has_no_entries_for_a_follower_with_a_failed_disk() {
+fn probes_are_empty_and_rare_for_a_follower_with_a_failed_disk() {
     let id = |node| MemberId::new(NodeId(node), Incarnation(node));
     let member = |node| Member { id: id(node), info: Bytes::new() };
     let mut raft = Raft::start(Config::new(id(1), Boot(1), 1), Stored::default()).unwrap();
@@ -137,4 +137,29 @@ fn probe_has_no_entries_for_a_follower_with_a_failed_disk() {
     };
     let probes: Vec<_> = poll(&mut raft).send.into_iter().filter_map(entry_count).collect();
     assert_eq!(probes, [(2, 1), (3, 0)]);
+
+    let (mut heartbeats, mut probes) = (0, 0);
+    for tick in 1.. {
+        raft.step(Input::Tick { now: 10 * tick });
+        for outbound in poll(&mut raft).send {
+            match outbound {
+                Outbound::Message(Message {
+                    to,
+                    term,
+                    body: Body::Heartbeat { round, .. },
+                    ..
+                }) => {
+                    heartbeats += u64::from(to == id(3));
+                    let body = Body::HeartbeatAck { round };
+                    peers::deliver(&mut raft, Message { from: to, to: id(1), term, body });
+                }
+                Outbound::Entries { to, .. } if to == id(3) => probes += 1,
+                _ => {}
+            }
+        }
+        if heartbeats > 12 || tick > 1_000 {
+            break;
+        }
+    }
+    assert_eq!(probes, 3);
 }
