@@ -1,4 +1,4 @@
-//! Keeps every call of a member in the node simulator inside `request!`, which times and cancels it.
+//! Keeps the node simulator's calls of a member inside `request!`, which times and cancels them.
 
 use super::sources;
 use std::collections::BTreeSet;
@@ -6,9 +6,10 @@ use std::collections::BTreeSet;
 const LIST: &str = "sim/core/src/node_schedule/overlaps.rs";
 
 /// The files that call only clusters of their own, which have no faults or faults of their own.
-const OTHER_CLUSTERS: [&str; 7] = [
+const OTHER_CLUSTERS: [&str; 8] = [
     "couriers",
     "check.rs",
+    "scenarios/edits",
     "workloads/formation.rs",
     "workloads/lifetimes.rs",
     "workloads/recoveries.rs",
@@ -39,7 +40,9 @@ fn matrix_has_every_async_method_of_node() {
 
 #[test]
 fn members_are_called_only_through_the_wrapper() {
-    let methods = listed_methods();
+    // Waiting for a member's end is no request.
+    let mut methods = listed_methods();
+    methods.remove("stopped");
     let mut bare_calls = Vec::new();
 
     for (name, text) in sources() {

@@ -162,8 +162,8 @@ actions! {
     /// Creates the cluster from a file that is staged on each founder. Its time must be 0. Unless
     /// the mistake is `none`, one founder first has no file or another file.
     Operator "restore" Restore { file: StagedFile, mistake: StagingMistake } [Scripted]
-    /// Postpones all later steps, and the ends of the steady faults in progress, until each member's
-    /// report, files and traffic have been compared with the truth.
+    /// Postpones all later steps, and the ends of the steady faults in progress, until each
+    /// member's report, files and traffic have been compared with the truth.
     Operator "freeze" Freeze {} [Scripted, NeverPersists]
 
     /// Sets a register, using an idempotency key, and returns its previous value.

@@ -102,11 +102,14 @@ impl Nemesis {
         let issued_at_index = configurations::latest_committed().index;
         let issuer = self.any_node()?;
         let id = Some(node);
-        let is_for_witness = is_witness(node);
-        let ticket = with_node!(issuer, node => match votes {
-            _ if is_for_witness => request!(once node.invite_as(TicketKind::Witness, id, TICKET_TTL)).await,
-            Promotion::OnceCaughtUp => request!(once node.invite(id, TICKET_TTL)).await,
-            Promotion::WhenPromoted => request!(once node.invite_as(TicketKind::Learner, id, TICKET_TTL)).await,
+        let kind = match votes {
+            _ if is_witness(node) => Some(TicketKind::Witness),
+            Promotion::OnceCaughtUp => None,
+            Promotion::WhenPromoted => Some(TicketKind::Learner),
+        };
+        let ticket = with_node!(issuer, node => match kind {
+            Some(kind) => request!(once node.invite_as(kind, id, TICKET_TTL)).await,
+            None => request!(once node.invite(id, TICKET_TTL)).await,
         });
 
         match ticket {

@@ -244,7 +244,8 @@ impl Nemesis {
             if let Some(node) = self.member(member).and_then(Member::any_node)
                 && with_node!(node, node => {
                     let node = node.with_request_timeout(PROBE_TIMEOUT);
-                    propose_no_op(&node).await.is_ok() && request!(patient node.read(|_| ())).await.is_ok()
+                    propose_no_op(&node).await.is_ok()
+                        && request!(patient node.read(|_| ())).await.is_ok()
                 })
             {
                 return;

@@ -63,8 +63,9 @@ impl Truth<'_> {
         !self.is_calm()
             || SystemModel::with(|model| model.has_pending_expiry())
             || ACTIONS.into_iter().any(|keyword| self.plan.has_action(keyword))
-            || with_node!(node, node => request!(patient node.read(|state| state.due().is_some())).await)
-                != Ok(false)
+            || with_node!(node, node => {
+                request!(patient node.read(|state| state.due().is_some())).await != Ok(false)
+            })
     }
 
     /// Observes the cluster for `period`. Expiries still cause entries, and a database may crash.

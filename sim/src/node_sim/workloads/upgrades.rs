@@ -50,8 +50,10 @@ impl NodeClient {
 
         let verify = async move {
             let started_at = Instant::now();
-            match with_node!(node, node => timeout(VERIFY_TIMEOUT, request!(once node.verify())).await)
-            {
+            let result = with_node!(node, node => {
+                timeout(VERIFY_TIMEOUT, request!(once node.verify())).await
+            });
+            match result {
                 Ok(Ok(verification)) if verification.all_match() => count_event("states verified"),
                 Ok(Ok(verification)) => {
                     if let Some(other) = verification.members.iter().find(|member| is_alarm(member))

@@ -41,7 +41,9 @@ impl AnyNode {
         change: Change,
         expect: Option<Index>,
     ) -> Result<Index, MembershipError> {
-        let result = with_node!(self, node => request!(once node.change_members(change.clone(), expect)).await);
+        let result = with_node!(self, node => {
+            request!(once node.change_members(change.clone(), expect)).await
+        });
         result.inspect(|index| check_change(&change, *index))
     }
 }

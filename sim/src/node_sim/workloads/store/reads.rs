@@ -191,7 +191,8 @@ impl NodeClient {
             (Consistency::Local, 0),
         ]);
 
-        let read = request!(idempotent node.read_with(ReadOptions { consistency, timeout: None }, Store::clone)).await;
+        let options = ReadOptions { consistency, timeout: None };
+        let read = request!(idempotent node.read_with(options, Store::clone)).await;
         let read = read.inspect_err(|error| self.check_error(node.id(), error)).ok()?;
 
         check_read(node.id(), &read, min_index, &generate::key(call.key));
