@@ -108,14 +108,19 @@ impl Driver {
         // limit.
         self.log.writer.reset_hint_rate_limit();
         self.log.writer.write_commit_hint(&self.cx, self.machine.applier.committed());
-        if matches!(stop, Stop::Shutdown) {
+        let is_shutdown = matches!(stop, Stop::Shutdown);
+        if is_shutdown {
             self.log.writer.close(&self.cx, self.machine.applier.committed());
         }
         self.publish_status(Some(&stop));
 
         // Stopping the applier drops the response channels, which wakes the waiting callers.
         self.inbox.discard_reports();
-        self.machine.applier.stop().await;
+        let Machine { applier, mut stamps, .. } = self.machine;
+        let needs_stamp = is_shutdown && stamps.needs_last_stamp(&applier);
+        if let Some(hashed) = applier.stop(needs_stamp).await {
+            stamps.store_last(&self.cx, hashed, &mut self.log.writer);
+        }
         self.peers.fetcher.stop().await;
         self.cx.system.views.stop().await;
         self.cx.transport.shutdown().await;
@@ -228,6 +233,7 @@ impl Driver {
         tracing::debug!(node = self.cx.config.node, %peer, "connected");
         self.housekeeping.on_link_changed(&self.cx);
 
+        self.machine.stamps.on_link_changed(peer.node);
         self.peers.on_connect(&mut self.cx, peer.node);
         self.cx.raft.step(Input::Connected(peer));
     }
@@ -238,6 +244,7 @@ impl Driver {
         self.housekeeping.on_link_changed(&self.cx);
         self.peers.links.on_disconnect(&mut self.cx, peer.node);
         self.requests.on_disconnect(&self.cx, peer);
+        self.machine.stamps.on_link_changed(peer.node);
 
         self.cx.read_clock();
         self.cx.raft.step(Input::Disconnected(peer));
@@ -450,6 +457,7 @@ impl Driver {
             &self.cx,
             &mut self.log.writer,
             &mut self.requests.proposals,
+            &mut self.machine.stamps.stamper,
         )?;
         self.requests.reads.release(&self.machine.applier);
         Ok(())

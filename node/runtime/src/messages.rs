@@ -8,4 +8,5 @@ pub(crate) mod join_protocol;
 pub(crate) mod maintenance;
 pub(crate) mod message_batch;
 pub(crate) mod origin;
+pub(crate) mod stamp;
 pub(crate) mod status;

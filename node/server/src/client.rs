@@ -27,7 +27,7 @@ use axum::http::header::{AUTHORIZATION, DATE, RETRY_AFTER};
 use axum::http::{HeaderMap, HeaderValue, Method, Request, StatusCode};
 use bytes::Bytes;
 use holm_runtime::handle::remote::failover::{Attempt, WAIT_MAX, server_timeout};
-use holm_runtime::storage::backup::NAMED_VERSION;
+use holm_runtime::storage::backup::TYPED_VERSION;
 use http_body_util::{BodyExt, Full, Limited};
 use hyper::body::Incoming;
 use hyper_util::client::legacy::connect::capture_connection;
@@ -288,7 +288,7 @@ impl Client {
             builder = builder.header(IDEMPOTENCY_HEADER, key);
         }
         if request.path.starts_with("/v1/backup") {
-            builder = builder.header(BACKUP_FORMAT_HEADER, NAMED_VERSION);
+            builder = builder.header(BACKUP_FORMAT_HEADER, TYPED_VERSION);
         }
         if let Some(token) = self.token_for(endpoint)? {
             let bearer = HeaderValue::try_from(format!("Bearer {}", token.reveal()));

@@ -7,8 +7,8 @@ mod layout;
 mod stream;
 mod untrusted;
 
-pub(crate) use check::check_command;
 pub use check::{Expected, check, check_nothing_omitted, find_unsupported_type};
+pub(crate) use check::{check_command, confirmations};
 pub use layout::{Downgrade, Layout};
 pub use stream::read;
 pub use untrusted::decode_untrusted;

@@ -75,6 +75,9 @@ pub trait DurableStateMachine: Send + 'static {
     /// As [`StateMachine::STATE_NAME`].
     const STATE_NAME: &'static str = "";
 
+    /// As [`StateMachine::ACCEPTED_CHANGES`].
+    const ACCEPTED_CHANGES: &'static [&'static str] = &[];
+
     /// Returns the newest receipt under each key, in any order. A new database has none.
     fn receipts(&mut self) -> StateResult<Vec<Vec<u8>>>;
 
@@ -206,6 +209,7 @@ impl<D: DurableStateMachine> StateMachine for Durable<D> {
 
     const STATE_VERSION: u32 = D::STATE_VERSION;
     const STATE_NAME: &'static str = D::STATE_NAME;
+    const ACCEPTED_CHANGES: &'static [&'static str] = D::ACCEPTED_CHANGES;
 
     fn apply(&mut self, _: D::Command) -> D::Reply {
         panic!("{NOT_IN_MEMORY}")

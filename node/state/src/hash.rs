@@ -7,10 +7,14 @@
 //! hash map. Only a difference of the unordered digests proves a divergence.
 
 pub(crate) mod fields;
+mod names;
 pub(crate) mod probe;
 mod serializer;
 
+pub use names::digest_names;
+
 use crate::machine::StateResult;
+use crate::stamp::StateDigest;
 use fields::FieldDigests;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -32,8 +36,8 @@ mod complexity {
     pub(super) const SCALAR: u64 = 2;
 }
 
-/// Computes the hash of a state, which `Node::verify` compares between
-/// members. The hash detects accidents, and is not cryptographic.
+/// Computes the hash of a state, which members compare with each other and after a restart. The
+/// hash detects accidents, and is not cryptographic.
 pub struct StateHasher {
     /// The digest of the value that is being serialized.
     current: Digest,
@@ -46,6 +50,11 @@ pub struct StateHasher {
     complexity: u64,
     order: Order,
     is_cancelled: Arc<AtomicBool>,
+    /// Whether types with equal encodings hash alike, such as `Vec<u8>` and `Bytes`. The other
+    /// hashes were stored or sent by earlier releases, and must stay as they are.
+    is_stamp: bool,
+    /// Whether the default `hash_state` has added a snapshot.
+    has_snapshot: bool,
     /// Set only by `FieldDigests::of`, whose digests never leave the process.
     fields: Option<FieldDigests>,
 }
@@ -84,18 +93,26 @@ impl StateHasher {
             complexity: 0,
             order: Order::Unknown,
             is_cancelled,
+            is_stamp: false,
+            has_snapshot: false,
             fields: None,
         }
+    }
+
+    /// Like [`new`](Self::new), for a hasher that ends with [`stamp`](Self::stamp).
+    #[doc(hidden)]
+    pub fn for_stamp(is_cancelled: Arc<AtomicBool>) -> Self {
+        Self { is_stamp: true, ..Self::new(is_cancelled) }
     }
 
     /// Adds one part of the state, such as a row or a key with its value. Serde passes a
     /// `Vec<u8>` byte by byte, so wrap a large one in `serde_bytes` or `Bytes`.
     ///
     /// # Errors
-    /// Fails if `value` cannot be serialized, or if the verification was cancelled.
+    /// Fails if `value` cannot be serialized, or if the hash is no longer needed.
     pub fn add<T: Serialize + ?Sized>(&mut self, value: &T) -> StateResult<()> {
         if self.is_cancelled.load(Ordering::Relaxed) {
-            return Err("the verification was cancelled".into());
+            return Err("the hashing was cancelled".into());
         }
 
         let digest = self.digest_of(value)?;
@@ -114,6 +131,7 @@ impl StateHasher {
     #[doc(hidden)]
     pub fn add_snapshot(&mut self, snapshot: &impl Serialize) -> StateResult<()> {
         self.add(snapshot)?;
+        self.has_snapshot = true;
 
         // `complexity` is a weighted count of the hashed values, in which bytes count nothing. So
         // this total means one collection with only bytes in it.
@@ -137,16 +155,7 @@ impl StateHasher {
     #[doc(hidden)]
     pub fn finish(mut self, system: &impl Serialize, version: u32) -> StateResult<StateHash> {
         let system = self.digest_of(system)?.exact;
-
-        // A difference of the `unordered` digests counts as proof of divergence, so that digest may
-        // cover only what equal states must share.
-        let Digest { exact, unordered } = self.total;
-        let unordered = match self.order {
-            Order::Unknown => unordered,
-            Order::Canonical => exact,
-            // Equal states may have entirely different bytes, so only the system state counts.
-            Order::Opaque => 0,
-        };
+        let Digest { exact, unordered } = self.comparable_total();
 
         // The field counts of structs reveal members whose builds have different types.
         let mut structs = BTreeMap::<_, BTreeSet<_>>::new();
@@ -159,6 +168,28 @@ impl StateHasher {
             build: (env!("CARGO_PKG_VERSION").to_owned(), version),
             structs,
         })
+    }
+
+    /// Completes the hash of the application's state alone. `version` is as for `finish`.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn stamp(&self, version: u32) -> StateDigest {
+        let Digest { exact, unordered } = self.comparable_total();
+        let is_own_method = !self.has_snapshot || self.order == Order::Opaque;
+        let own_method = is_own_method.then_some(version);
+        StateDigest { exact, unordered, own_method, reliability: None }
+    }
+
+    /// Returns the digests of all added values. A difference of the `unordered` digests counts as
+    /// proof of divergence, so that digest covers only what equal states must share.
+    const fn comparable_total(&self) -> Digest {
+        let unordered = match self.order {
+            Order::Unknown => self.total.unordered,
+            Order::Canonical => self.total.exact,
+            // Equal states may have entirely different bytes.
+            Order::Opaque => 0,
+        };
+        Digest { unordered, ..self.total }
     }
 
     /// Returns the digest of `value` alone, and leaves that of the enclosing value unchanged.

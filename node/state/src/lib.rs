@@ -16,7 +16,9 @@ pub mod machine;
 pub mod mutation;
 pub mod outbox;
 pub mod query;
+pub mod stamp;
 pub mod time;
+pub mod types;
 pub mod usage;
 pub mod version;
 

@@ -31,9 +31,9 @@ pub type StateResult<T> = Result<T, Box<dyn std::error::Error + Send + Sync>>;
 /// # Determinism
 ///
 /// The new state and the reply must depend only on the previous state and the command. Otherwise
-/// the members diverge. Do not use clocks, random numbers, files, environment variables or the
-/// iteration order of a `HashMap`. Put such inputs into the command, or use the log time that
-/// [`advance`](Self::advance) provides.
+/// the members diverge, and report `StateProblem::Diverged`. Do not use clocks, random numbers,
+/// files, environment variables or the iteration order of a `HashMap`. Put such inputs into the
+/// command, or use the log time that [`advance`](Self::advance) provides.
 ///
 /// Avoid side effects too: a command runs on every member, and runs again when a member replays its
 /// log after a restart. Report an invalid command in the reply instead of panicking. A panic stops
@@ -41,10 +41,13 @@ pub type StateResult<T> = Result<T, Box<dyn std::error::Error + Send + Sync>>;
 ///
 /// # Snapshots
 ///
-/// To compact the log, Holm periodically calls `snapshot` between two commands, and encodes the
-/// result in the background. A member that restarts or has fallen far behind calls `restore` and
-/// applies the commands after the snapshot. Commands wait while `snapshot` runs, so keep a large
-/// state in a structure that is cheap to clone, such as [`Table`](crate::Table).
+/// Holm calls `snapshot` between two commands, to compact the log and to hash the state, and does
+/// that work in the background. Commands wait while `snapshot` runs, so keep a large state in a
+/// structure that is cheap to clone, such as [`Table`](crate::Table).
+///
+/// A member that restarts or has fallen far behind calls `restore` and applies the commands after
+/// the snapshot. The restored state must behave like the original. `slab` and `slotmap` don't,
+/// because they forget the order of their free slots.
 ///
 /// # Encoding and upgrades
 ///
@@ -61,11 +64,12 @@ pub type StateResult<T> = Result<T, Box<dyn std::error::Error + Send + Sync>>;
 /// Convert such types to plain ones, or carry them as JSON text in a string. Floats in that text
 /// need the feature `float_roundtrip` of `serde_json`.
 ///
-/// During an upgrade, old and new builds share a log and exchange snapshots. Never remove or
-/// reorder variants and fields. For any addition, raise [`STATE_VERSION`](Self::STATE_VERSION).
-/// Append a new command as the last variant, and declare it in
-/// [`required_version`](Self::required_version). Mark a new field of the state with
-/// [`Since`](crate::Since), and initialize it in [`on_upgrade`](Self::on_upgrade).
+/// During an upgrade, old and new builds share a log and exchange snapshots. Holm refuses a build
+/// that would misread them, or whose `apply` turns the stored log into another state. For any
+/// addition, raise [`STATE_VERSION`](Self::STATE_VERSION). Append a new command as the last
+/// variant, and declare it in [`required_version`](Self::required_version).
+/// Mark a new field of the state with [`Since`](crate::Since), and initialize it in
+/// [`on_upgrade`](Self::on_upgrade).
 ///
 /// As a check, Holm decodes each value once, and compares it with the original. The error names the
 /// type, the field and the remedy:
@@ -173,9 +177,16 @@ pub trait StateMachine: Send + 'static {
     ///
     /// Imports, backups, restores and recoveries keep the name. A backup has no name if it is of
     /// the built-in store, involves an older version of Holm, or was downloaded without the header
-    /// `Holm-Backup-Format: 2`, which `holm backup` and the web page send.
+    /// `Holm-Backup-Format: 3`, which `holm backup` and the web page send.
     /// The first program that loads such data claims the storage.
     const STATE_NAME: &'static str = "";
+
+    /// The ids of deliberate changes that Holm would otherwise refuse, copied from its errors.
+    ///
+    /// An id stands for particular edits of the types, or for one earlier executable whose `apply`
+    /// differs, so it excuses no later change. Peers, remote clients and the previous build honour
+    /// it too. Keep it for as long as members or backups of the earlier build exist.
+    const ACCEPTED_CHANGES: &'static [&'static str] = &[];
 
     /// Applies one committed command and returns its reply. Must be deterministic.
     fn apply(&mut self, command: Self::Command) -> Self::Reply;
@@ -254,7 +265,7 @@ pub trait StateMachine: Send + 'static {
         None
     }
 
-    /// Adds the state to `hasher`, for `Node::verify`. The default adds the
+    /// Adds the state to `hasher`, so that members can compare their states. The default adds the
     /// whole snapshot. Override it if the snapshot is a run of bytes in your own encoding, or has
     /// parts that may differ between members.
     ///

@@ -568,6 +568,18 @@ holm_raft_core::mutations! {
     IdleApplierStalls,
     /// Members do not compare their state machines.
     OtherProgramAccepted,
+    /// Members do not compare the types of their state machines.
+    EditedTypesAccepted,
+    /// A replay is not compared with the stamp of the previous run.
+    ReplayNotCompared,
+    /// The last entry before a pause gets no stamp.
+    PauseNotStamped,
+    /// A member does not compare the stamps of its peers with its own.
+    PeerStampsIgnored,
+    /// A member refuses requests as soon as one voter has another state.
+    OneVoterOutvotes,
+    /// A member serves requests although a majority has another state.
+    OutvotedMemberServes,
     /// The log is applied to a new database that already has data.
     ExistingDataAccepted,
     /// A restart applies the log to the initial state of the new build.

@@ -39,6 +39,8 @@ std::thread_local! {
 /// An event. A `boot` identifies one process of a peer.
 #[derive(Clone, Copy)]
 pub enum Probe<'a> {
+    /// The member reports that its application's state has diverged.
+    StateDiverged,
     /// The driver has restored a core from its storage.
     Started {
         raft: &'a Raft,

@@ -67,7 +67,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(10);
 ///
 /// # Errors
 /// Returns the first failing seed. A seed fails if the clients return an error or do not finish, if
-/// anything panics, or if a node stops or cannot be opened.
+/// anything panics, or if a node stops, diverges or cannot be opened.
 pub fn check_node<H, S, T>(
     sweep: Sweep,
     service: impl Fn(Machine) -> S + Clone + Send + Sync + 'static,

@@ -19,7 +19,7 @@ use crate::node_sim::context::findings::{
 use crate::node_sim::context::{RunState, conditions, configurations, findings, wait_until};
 use crate::node_sim::faults::Nemesis;
 use crate::node_sim::scenarios::{
-    credentials, divergence, site_failures, slow_disks, steady_state,
+    credentials, divergence, edits, site_failures, slow_disks, steady_state,
 };
 use crate::node_sim::schedule::{Plan, Scenario, Settings, streams};
 use crate::node_sim::workloads::clients::{NodeClient, Observations};
@@ -147,10 +147,14 @@ fn run_on_current_thread(plan: &Plan) {
 /// the findings.
 async fn simulate(plan: &Plan) {
     trace_header(plan);
+    conditions::choose(plan);
+    if plan.settings.scenario == Scenario::Edits {
+        edits::run(&plan.settings).await;
+        return Findings::with(|findings| findings.micros = findings::now());
+    }
+
     let shared = Arc::new(plan.clone());
     let net = create_network(plan);
-    conditions::choose(plan);
-
     if plan.settings.exact {
         findings::require_exactness();
     }
@@ -270,7 +274,7 @@ async fn run_scenario(nemesis: &Nemesis) {
     nemesis.require_progress("after the formation").await;
 
     match plan.settings.scenario {
-        Scenario::Mixed => unreachable!("a mixed plan runs in phases"),
+        Scenario::Mixed | Scenario::Edits => unreachable!("these have their own phases"),
         Scenario::SlowDisks => nemesis.check_slow_disks().await,
         Scenario::Throughput => nemesis.check_throughput().await,
     }

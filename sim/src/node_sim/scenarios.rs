@@ -2,6 +2,7 @@
 
 pub(crate) mod credentials;
 pub(crate) mod divergence;
+pub(crate) mod edits;
 pub(crate) mod recovery;
 pub(crate) mod site_failures;
 pub(crate) mod sleepers;

@@ -9,6 +9,7 @@ use bytes::Bytes;
 use holm_runtime::state::replica::harness::{AnyHarness, Harness, SnapshotAt};
 use holm_runtime::{Disk, Index, Position, StateMachine, StateResult};
 use holm_state::codec::{self, Downgrade, Layout};
+use holm_state::types::Types;
 use std::any::Any;
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -53,6 +54,9 @@ pub(super) struct Start<'a> {
 
 pub(super) trait AnyBuild: Sync {
     fn version(&self) -> u32;
+    /// Returns the build's `ACCEPTED_CHANGES`.
+    fn accepted_changes(&self) -> &'static [&'static str];
+    fn types(&self) -> Types;
     /// Opens a replica, and returns the last index that its database contains.
     fn open(&self, start: Start<'_>) -> Result<(Box<dyn AnyHarness>, Index), String>;
     fn check_invariant(&self, state: &dyn Any) -> Check;
@@ -79,6 +83,14 @@ pub(super) trait AnyClients {
 impl<M: StateMachine> AnyBuild for Build<M> {
     fn version(&self) -> u32 {
         M::STATE_VERSION
+    }
+
+    fn accepted_changes(&self) -> &'static [&'static str] {
+        M::ACCEPTED_CHANGES
+    }
+
+    fn types(&self) -> Types {
+        Types::stored::<M>()
     }
 
     fn open(&self, start: Start<'_>) -> Result<(Box<dyn AnyHarness>, Index), String> {

@@ -11,6 +11,7 @@ use holm_runtime::state::replica::harness::{
 };
 use holm_runtime::{Applied, Index, Position};
 use holm_state::hash::StateHash;
+use holm_state::stamp::{Agreement, StateDigest};
 use holm_wal::MemoryDisk;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -101,6 +102,22 @@ impl Member {
         step(self.replica()).map_err(|error| stopped(self.id, &error))
     }
 
+    /// Checks the member's `own` stamp against that of the `other` build, as a real member would.
+    fn compare_stamps(&mut self, mut own: StateDigest, other: StateDigest) -> Check {
+        if own.compare(&other) == Agreement::Untested {
+            own = self.run(|replica| replica.stamp(true))?;
+        }
+
+        let is_same = own.compare_with_earlier(&other) != Agreement::Different;
+        ensure(is_same.into(), "equal states", || {
+            format!(
+                "member {}: this build computes another state at entry {} than the other one; keep \
+                 the old behaviour below a new `STATE_VERSION`",
+                self.id, self.applied.index
+            )
+        })
+    }
+
     /// Ends the process, and leaves `contents` in the directory.
     fn crash(&mut self, contents: &Contents) {
         self.replica = None;
@@ -125,7 +142,9 @@ impl Member {
 /// What a member's state was at some index.
 struct Observed {
     member: u64,
+    build: usize,
     hash: StateHash,
+    stamp: StateDigest,
     due: Option<Duration>,
 }
 
@@ -178,6 +197,12 @@ impl<'a> Cluster<'a> {
             snapshot: None,
             applied: Position::default(),
         };
+
+        if let [old, new] = builds
+            && let Err(edits) = new.types().check(&old.types())
+        {
+            return Err(stopped(1, &format!("this build would misread the stored data: {edits}")));
+        }
 
         let mut cluster = Self {
             builds,
@@ -410,7 +435,7 @@ impl<'a> Cluster<'a> {
     }
 
     /// Checks that the state hash and the next expiry (`due`) of `member` equal all those seen at
-    /// the same index. Other builds are skipped, because they may represent the state differently.
+    /// the same index. Of another build, only the stamp counts.
     fn compare(&mut self, member: usize) -> Check {
         let member = &mut self.members[member];
         let id = member.id;
@@ -444,8 +469,19 @@ impl<'a> Cluster<'a> {
             })?;
         }
 
-        states.push(Observed { member: id, hash, due });
-        Ok(())
+        let (build, stamp) = (member.build, member.run(|replica| replica.stamp(false))?);
+        let of_other_build = states.iter().find(|other| other.build != build).map(|it| it.stamp);
+        states.push(Observed { member: id, build, hash, stamp, due });
+
+        // The ids in `ACCEPTED_CHANGES` name real executables, so any new one counts here.
+        let is_accepted = self
+            .builds
+            .iter()
+            .any(|other| other.accepted_changes() != self.builds[build].accepted_changes());
+        match of_other_build {
+            Some(other) if !is_accepted => member.compare_stamps(stamp, other),
+            _ => Ok(()),
+        }
     }
 
     /// Lets `member` sync and take a snapshot, which a later power cut keeps.

@@ -142,7 +142,7 @@ fn only_safe_upgrade_passes() {
     assert!(check_shop::<new::Shop>().unwrap().new_commands > 0);
     let unmarked_field = check_shop::<new::Shop<0, 1, 1>>().unwrap_err();
     assert!(
-        unmarked_field.violation.says.contains("snapshot can't be decoded"),
+        unmarked_field.violation.says.contains("would misread the stored data"),
         "{unmarked_field}"
     );
     let undeclared_command = check_shop::<new::Shop<1, 0, 1>>().unwrap_err();

@@ -5,10 +5,10 @@ use crate::disk::{Disk, Job};
 use crate::error::Error;
 use crate::log::Wal;
 use crate::log::format::Identity;
-use crate::log::hint_file::{FILE_NAME, SlotWriter, Slots};
+use crate::log::hint_file::{FILE_NAME, STAMP_BYTES, SlotWriter, Slots, Stamp};
 use holm_raft_core::{EntryId, Stored};
 use std::io;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
 /// A record next to the log of the last entry known to be committed and locally durable.
@@ -19,6 +19,9 @@ pub struct CommitHint {
     committed_entries: Vec<EntryId>,
     /// The last entry of the log before its latest salvage; zero if the log was never salvaged.
     lost: EntryId,
+    stamp: Option<Stamp>,
+    /// The number of the newest stamp for which there is a job.
+    stamp_number: AtomicU64,
     shared: Arc<HintFile>,
 }
 
@@ -32,6 +35,9 @@ struct HintFile {
 struct Writer {
     slots: SlotWriter,
     committed: EntryId,
+    stamps: SlotWriter,
+    /// The number of the newest stamp on record.
+    stamp_number: u64,
 }
 
 /// Clears the `busy` flag on drop, so that the next job can start even if this job never ran.
@@ -46,6 +52,9 @@ impl Drop for BusyGuard {
 }
 
 impl CommitHint {
+    /// The size of the data for [`stamp_job`](Self::stamp_job).
+    pub const STAMP_BYTES: usize = STAMP_BYTES;
+
     /// Reads the commit hint of the log with this identity. A missing or unreadable file is treated
     /// as empty.
     #[must_use]
@@ -69,10 +78,14 @@ impl CommitHint {
         let hint = slots.newest(&identity);
         let committed_entries = slots.committed(&identity);
 
-        let writer =
-            Mutex::new(Writer { slots: slots.commit_writer(identity), committed: hint.committed });
+        let (stamp, stamps) = slots.stamp(identity);
+        let stamp_number = stamp.map_or(0, |stamp| stamp.number);
+
+        let slots = slots.commit_writer(identity);
+        let writer = Mutex::new(Writer { slots, committed: hint.committed, stamps, stamp_number });
         let shared = Arc::new(HintFile { disk, writer, busy: AtomicBool::new(false) });
-        Self { committed_entries, lost: hint.lost(), shared }
+        let stamp_number = stamp_number.into();
+        Self { committed_entries, lost: hint.lost(), stamp, stamp_number, shared }
     }
 
     /// The committed entries that the file recorded when it was opened, newest first. Callers must
@@ -87,6 +100,23 @@ impl CommitHint {
     #[must_use]
     pub const fn lost(&self) -> EntryId {
         self.lost
+    }
+
+    /// The entry and the data of the last [`stamp_job`](Self::stamp_job) before the file was
+    /// opened. Callers must ignore an entry that the log does not contain.
+    #[must_use]
+    pub fn stamp(&self) -> Option<(EntryId, [u8; STAMP_BYTES])> {
+        self.stamp.map(|stamp| (stamp.entry, stamp.data))
+    }
+
+    /// Returns a job that records `entry` as committed, together with `data` that describes the
+    /// caller's state there. The entry must be durable on this disk. The job does not sync, and may
+    /// run beside other jobs.
+    #[must_use]
+    pub fn stamp_job(&self, entry: EntryId, data: [u8; STAMP_BYTES]) -> Job {
+        let number = self.stamp_number.fetch_add(1, Ordering::Relaxed) + 1;
+        let file = Arc::clone(&self.shared);
+        Box::new(move || file.write_stamp(&Stamp { number, entry, data }))
     }
 
     /// Adds the committed entries and the last lost entry to the initial state of a Raft core.
@@ -138,6 +168,21 @@ impl HintFile {
         writer.committed = writer.committed.max(last);
         writer.slots.write_commit(&*self.disk, writer.committed)
     }
+
+    /// Records `stamp`, unless a later one is on record.
+    fn write_stamp(&self, stamp: &Stamp) -> io::Result<()> {
+        let writer = &mut *self.writer.lock().unwrap_or_else(PoisonError::into_inner);
+        if writer.committed < stamp.entry {
+            writer.committed = stamp.entry;
+            writer.slots.write_commit(&*self.disk, stamp.entry)?;
+        }
+
+        if writer.stamp_number < stamp.number {
+            writer.stamp_number = stamp.number;
+            writer.stamps.write_stamp(&*self.disk, stamp)?;
+        }
+        Ok(())
+    }
 }
 
 #[cfg(test)]
@@ -172,6 +217,21 @@ mod tests {
         assert_eq!(committed_indexes(&disk), [7, 6]);
         write_hints(&disk, 8..=8);
         assert_eq!(committed_indexes(&disk), [8, 7]);
+    }
+
+    #[test]
+    fn newest_stamp_survives_in_any_order_of_jobs() {
+        let disk = SimDisk::new(1, SimDisk::inline_runner());
+        let open = || CommitHint::open(disk.attach(), Identity::default());
+
+        for run in [1, 2, 3] {
+            let hint = open();
+            let [older, newer] = [0, run].map(|byte| hint.stamp_job(id(7), [byte; STAMP_BYTES]));
+            newer().and_then(|()| older()).unwrap();
+            disk.kill();
+            assert_eq!(open().stamp(), Some((id(7), [run; STAMP_BYTES])));
+        }
+        assert_eq!(committed_indexes(&disk), [7]);
     }
 
     #[test]

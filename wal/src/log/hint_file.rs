@@ -1,14 +1,15 @@
-//! The file `committed`, which stores two facts that the log cannot record about itself.
+//! The file `committed`, which stores three facts that the log cannot record about itself.
 //!
 //! - The *sync point*: the position up to which the log was durable after its last sync. Without
 //!   it, a log whose end was lost to corruption would look intact, or like a log with a torn tail.
 //!   A file of Holm 0.1.1 lacks it.
 //! - The last entry known to be committed, for a [`CommitHint`](crate::CommitHint).
+//! - A *stamp*: the caller's description of its state at a committed entry.
 //!
 //! The file is written without fsync, so it survives a process crash. After a power failure the
 //! file may hold older values, which are still true.
 //!
-//! Each of the file's two slots holds both records; see `docs/internals/wal-format.md`. The two
+//! Each of the file's two slots holds all records; see `docs/internals/wal-format.md`. The
 //! records have separate writers, each of which alternates between the slots.
 
 use crate::disk::{Disk, File};
@@ -28,13 +29,18 @@ const SLOT_BYTES: u64 = 512;
 const FILE_BYTES: u64 = 2 * SLOT_BYTES;
 const COMMIT_MAGIC: [u8; 8] = *b"HOLMCOMM";
 const SYNC_MAGIC: [u8; 8] = *b"HOLMSYNC";
-/// The format version of the commit record and the sync point record.
+const STAMP_MAGIC: [u8; 8] = *b"HOLMSTMP";
+/// The format version of all records.
 const VERSION: u32 = 1;
 /// The size of a record's magic, version and checksum.
 const PREFIX_BYTES: usize = 16;
 const CHECKSUM_OFFSET: usize = 12;
 pub(super) const COMMIT_BYTES: usize = 32;
 const SYNC_BYTES: usize = 128;
+const STAMP_OFFSET: usize = COMMIT_BYTES + SYNC_BYTES;
+const STAMP_RECORD_BYTES: usize = 104;
+/// The size of the caller's part of a stamp.
+pub(crate) const STAMP_BYTES: usize = 64;
 /// The value that replaces the segment number in the checksum salt of the commit record. Segment
 /// numbers start at 1, so a commit record is never mistaken for a log record.
 const SEQUENCE: u32 = 0;
@@ -51,6 +57,14 @@ pub(crate) struct SyncPoint {
     pub(crate) lost: EntryId,
     /// The index of the last configuration entry in the log; 0 if there is none.
     pub(crate) configuration: Index,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Stamp {
+    /// Rises with each write, because an entry may be stamped again.
+    pub(crate) number: u64,
+    pub(crate) entry: EntryId,
+    pub(crate) data: [u8; STAMP_BYTES],
 }
 
 /// The content of a slot.
@@ -77,9 +91,8 @@ impl Slots {
             _ => return Ok(Self::default()),
         };
 
-        let slot = |offset| {
-            file.copy(offset, COMMIT_BYTES + SYNC_BYTES).map_err(Error::io("reading", FILE_NAME))
-        };
+        let used_bytes = STAMP_OFFSET + STAMP_RECORD_BYTES;
+        let slot = |offset| file.copy(offset, used_bytes).map_err(Error::io("reading", FILE_NAME));
         Ok(Self { bytes: [slot(0)?, slot(SLOT_BYTES)?] })
     }
 
@@ -106,6 +119,14 @@ impl Slots {
         let [first, second] = self.hints(&identity);
         let next_offset = if first.committed > second.committed { SLOT_BYTES } else { 0 };
         SlotWriter { identity, file: None, next_offset }
+    }
+
+    /// Returns the newest stamp, and a writer that first replaces the other one.
+    pub(super) fn stamp(&self, identity: Identity) -> (Option<Stamp>, SlotWriter) {
+        let [first, second] = self.bytes.each_ref().map(|slot| decode_stamp(slot, &identity));
+        let is_first_newer = first.map(|it| it.number) > second.map(|it| it.number);
+        let (newest, next_offset) = if is_first_newer { (first, SLOT_BYTES) } else { (second, 0) };
+        (newest, SlotWriter { identity, file: None, next_offset })
     }
 
     /// Decodes both slots. A record that is corrupt or belongs to another log is treated as absent.
@@ -148,7 +169,7 @@ impl Hint {
     }
 }
 
-/// Writes one of the two records, into each slot in turn.
+/// Writes one of the records, into each slot in turn.
 pub(crate) struct SlotWriter {
     identity: Identity,
     /// Opened by the first write.
@@ -161,6 +182,11 @@ impl SlotWriter {
     /// Records the last committed entry, without fsync.
     pub(super) fn write_commit(&mut self, disk: &dyn Disk, last: EntryId) -> io::Result<()> {
         self.write(disk, 0, &encode_commit(last, &self.identity))
+    }
+
+    /// Records a stamp, without fsync.
+    pub(super) fn write_stamp(&mut self, disk: &dyn Disk, stamp: &Stamp) -> io::Result<()> {
+        self.write(disk, STAMP_OFFSET as u64, &encode_stamp(stamp, &self.identity))
     }
 
     /// Records the sync point, without fsync.
@@ -265,6 +291,19 @@ fn decode_commit(slot: &[u8], identity: &Identity) -> Option<EntryId> {
     let last = read_entry_id(&mut &bytes[PREFIX_BYTES..]);
     // Re-encoding verifies the magic, the version and the checksum.
     (encode_commit(last, identity) == bytes).then_some(last)
+}
+
+fn encode_stamp(Stamp { number, entry, data }: &Stamp, identity: &Identity) -> Vec<u8> {
+    let words = [entry.index.0, entry.term.0, *number];
+    encode_record(STAMP_MAGIC, salt(identity, SEQUENCE), data, &words)
+}
+
+fn decode_stamp(slot: &[u8], identity: &Identity) -> Option<Stamp> {
+    let bytes = slot.get(STAMP_OFFSET..STAMP_OFFSET + STAMP_RECORD_BYTES)?;
+    let (data, mut rest) = bytes[PREFIX_BYTES..].split_first_chunk()?;
+    let stamp = Stamp { data: *data, entry: read_entry_id(&mut rest), number: rest.get_u64_le() };
+    // Re-encoding verifies the magic, the version and the checksum.
+    (encode_stamp(&stamp, identity) == bytes).then_some(stamp)
 }
 
 /// Encodes the sync point record of the commit hint file: the log's identity, the position up to

@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 use std::fmt;
 
 /// A problem of a member's state machine or database. The member keeps its log and its vote. A
-/// leader with a problem other than `CannotSnapshot` transfers leadership to a voter that has none.
+/// leader that refuses requests or can't save its database transfers leadership to a healthy voter.
 ///
 /// `Node::backup`, `snapshot` and `verify` wait while the member works. They fail with
 /// `Error::StateUnavailable` once a problem that [blocks requests](Self::blocks_requests) has
@@ -30,12 +30,21 @@ pub enum StateProblem {
     /// The member's snapshots keep failing for this reason, so its log grows. It still serves
     /// requests, and may lead.
     CannotSnapshot(String),
+    /// The state differs from that of other members, or from the member's own before its restart.
+    #[non_exhaustive]
+    Diverged {
+        /// The entry at which the states were compared, and whose state differs.
+        detail: String,
+        /// Whether a majority of the voters has one other state. The member then refuses the
+        /// application's reads and proposals, and its watches wait. `Node::verify` still works.
+        is_outvoted: bool,
+    },
 }
 
 impl StateProblem {
     /// All values of [`kind`](Self::kind).
     pub const KINDS: &[&str] =
-        &["stalled", "loading", "cannot_save", "database_lost", "cannot_snapshot"];
+        &["stalled", "loading", "cannot_save", "database_lost", "cannot_snapshot", "diverged"];
 
     /// Returns the name of the variant, such as for the label of a metric.
     #[must_use]
@@ -46,13 +55,18 @@ impl StateProblem {
             Self::CannotSave(_) => 2,
             Self::DatabaseLost => 3,
             Self::CannotSnapshot(_) => 4,
+            Self::Diverged { .. } => 5,
         }]
     }
 
     /// Returns whether the problem keeps the member from serving reads and proposals.
     #[must_use]
     pub const fn blocks_requests(&self) -> bool {
-        !matches!(self, Self::CannotSave(_) | Self::CannotSnapshot(_))
+        match self {
+            Self::Stalled | Self::Loading | Self::DatabaseLost => true,
+            Self::CannotSave(_) | Self::CannotSnapshot(_) => false,
+            Self::Diverged { is_outvoted, .. } => *is_outvoted,
+        }
     }
 
     pub(crate) fn message(&self) -> ErrorMessage {
@@ -75,6 +89,14 @@ impl StateProblem {
             // The reason ends with its own remedy.
             Self::CannotSnapshot(reason) => {
                 ErrorMessage::without_hint(format!("its log grows without limit: {reason}"))
+            }
+            Self::Diverged { detail, is_outvoted } => {
+                let effect = if *is_outvoted { ", so it refuses requests" } else { "" };
+                ErrorMessage::new(
+                    format!("the member's state has diverged{effect}: {detail}"),
+                    "look for an edited `apply`, a clock, a hash map's order or a field that \
+                     `snapshot` omits, then rebuild each member whose state is wrong",
+                )
             }
         }
     }

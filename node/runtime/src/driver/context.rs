@@ -295,9 +295,11 @@ impl Context {
         self.exchange_ms().div_ceil(millis(self.config.tick)).max(ticks_min)
     }
 
-    /// Whether a problem keeps the state machine from applying new entries.
+    /// Whether a problem keeps the state machine from applying new entries. An outvoted member
+    /// applies them, and its handle refuses only what concerns the application's state.
     pub(crate) fn is_state_blocked(&self) -> bool {
-        self.problem.as_ref().is_some_and(StateProblem::blocks_requests)
+        let is_diverged = matches!(self.problem, Some(StateProblem::Diverged { .. }));
+        !is_diverged && self.problem.as_ref().is_some_and(StateProblem::blocks_requests)
     }
 
     /// Whether a graceful shutdown is in progress.

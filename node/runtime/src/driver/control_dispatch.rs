@@ -73,6 +73,9 @@ impl Driver {
             ControlMessage::Version(version) => {
                 ReplicaError::check_version(version, self.cx.capabilities.own.version)?
             }
+            ControlMessage::Stamp(stamp) => {
+                self.machine.stamps.on_stamp(&self.cx, from.node, stamp)
+            }
             ControlMessage::Batch(batch) => self.on_batch(from, batch)?,
 
             ControlMessage::Call(number, call) => self.on_call(call_id(number), call),

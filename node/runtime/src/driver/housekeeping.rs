@@ -161,7 +161,7 @@ impl Driver {
 
     /// Runs the housekeeping of all components, which name their next deadlines meanwhile.
     fn keep_house(&mut self, now: u64) -> Result<(), Stop> {
-        self.machine.advance(&mut self.cx, &self.log.writer)?;
+        self.machine.advance(&mut self.cx, &mut self.log.writer)?;
         match self.machine.needed_copy(&self.cx) {
             Some(index_min) => {
                 let (status, _) = self.reporter.channels();

@@ -110,7 +110,8 @@ impl Driver {
         let hint_sync =
             self.log.writer.time_until_hint_sync(&self.cx, self.machine.applier.committed());
         let confirmation = self.machine.confirmations.time_until_due(&self.cx);
-        for delay in [clock_entry, hint_sync, confirmation].into_iter().flatten() {
+        let stamp = self.machine.stamps.stamper.ms_until_due(&self.cx).map(Duration::from_millis);
+        for delay in [clock_entry, hint_sync, confirmation, stamp].into_iter().flatten() {
             end = end.min(deadline_after(delay));
         }
         Some(Pause { activity, end })

@@ -4,6 +4,7 @@ pub(crate) mod applier_handle;
 pub(crate) mod clock_entries;
 mod confirmations;
 mod disk_monitor;
+mod divergence;
 pub(crate) mod export;
 pub(crate) mod identity;
 pub(crate) mod initial_state;
@@ -12,6 +13,8 @@ mod rescue;
 mod retry_timer;
 mod save_failures;
 pub(crate) mod snapshots;
+mod stamper;
+pub(crate) mod stamps;
 pub(crate) mod state_monitor;
 
 use crate::config::stop::Stop;
@@ -25,6 +28,7 @@ use holm_wal::Snapshot;
 use identity::IdentityCheck;
 use isolation::IsolationSaver;
 use snapshots::SnapshotManager;
+use stamps::{StampSetup, Stamps};
 use state_monitor::StateMonitor;
 use std::sync::atomic::Ordering;
 
@@ -34,6 +38,7 @@ pub(crate) struct Machine {
     pub(crate) identity: IdentityCheck,
     pub(crate) clock_entries: ClockEntries,
     pub(crate) confirmations: Confirmations,
+    pub(crate) stamps: Stamps,
     monitor: StateMonitor,
     disk: DiskMonitor,
     pub(crate) isolation: IsolationSaver,
@@ -42,17 +47,19 @@ pub(crate) struct Machine {
 impl Machine {
     pub(crate) fn new(
         cx: &mut Context,
-        applier: ApplierHandle,
+        mut applier: ApplierHandle,
         snapshots: SnapshotManager,
         identity: IdentityCheck,
+        stamps: StampSetup,
     ) -> Self {
         // A lost database is a problem from the start.
         let mut monitor = StateMonitor::default();
-        monitor.advance(cx, &applier, None);
-        monitor.publish(cx, None);
+        monitor.advance(cx, &applier, None, None);
+        monitor.publish(cx, &applier, None);
 
         publish_whether_only_voter(cx);
         Self {
+            stamps: Stamps::new(cx, &mut applier, stamps),
             applier,
             snapshots,
             identity,
@@ -65,8 +72,9 @@ impl Machine {
     }
 
     /// Checks the state machine's identity and health, and its disk.
-    pub(crate) fn advance(&mut self, cx: &mut Context, log: &LogWriter) -> Result<(), Stop> {
+    pub(crate) fn advance(&mut self, cx: &mut Context, log: &mut LogWriter) -> Result<(), Stop> {
         self.identity.advance(cx, &self.applier)?;
+        self.stamps.advance(cx, &self.applier, log);
         self.disk.advance(cx, self.snapshots.usual_bytes(), || self.snapshots.needed_files(log))?;
         self.isolation.advance(cx);
         publish_whether_only_voter(cx);
@@ -74,8 +82,8 @@ impl Machine {
         // The exporter saves copies of the database for other members.
         let exporter = self.snapshots.exporter.as_mut();
         let save_error = exporter.and_then(|exporter| exporter.advance(cx));
-        self.monitor.advance(cx, &self.applier, save_error);
-        self.monitor.publish(cx, self.snapshots.failures.problem.as_deref());
+        self.monitor.advance(cx, &self.applier, save_error, self.stamps.problem(cx));
+        self.monitor.publish(cx, &self.applier, self.snapshots.failures.problem.as_deref());
 
         // A copy of the database for a follower should end at a later index than the previous one.
         if self.snapshots.needs_entry(&self.applier) {

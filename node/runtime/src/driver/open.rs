@@ -19,6 +19,7 @@ use super::machine::applier_handle::{ApplierHandle, Hold, StateKind};
 use super::machine::identity::{History, IdentityCheck};
 use super::machine::initial_state::StoredCopy;
 use super::machine::snapshots::SnapshotManager;
+use super::machine::stamps::StampSetup;
 use super::peers::Peers;
 use super::peers::access::PeerAccess;
 use super::peers::fetch::Fetcher;
@@ -36,6 +37,7 @@ use crate::config::metrics::MetricsRecorder;
 use crate::config::stop::Stop;
 use crate::health::report::SharedReport;
 use crate::health::status::Status;
+use crate::messages::identity::MachineName;
 use crate::state::applier::{AnyReplica, Report};
 use crate::state::replica::ReplicaError;
 use crate::state::system;
@@ -69,6 +71,7 @@ use tokio::sync::{Notify, mpsc, watch};
 /// driver.
 pub(crate) struct DriverHandle {
     pub(crate) me: MemberId,
+    pub(crate) machine: MachineName,
     /// The reason why the driver stopped, or `None` while it is running.
     pub(crate) stopped: watch::Receiver<Option<Stop>>,
     pub(crate) metrics: Arc<MetricsRecorder>,
@@ -92,6 +95,7 @@ impl DriverHandle {
         let (status, leader_changed) = driver.reporter.channels();
         Self {
             me: cx.me,
+            machine: cx.capabilities.machine.clone(),
             stopped,
             metrics: Arc::clone(&cx.metrics),
             requests,
@@ -167,6 +171,7 @@ pub(super) async fn open(
         if config.is_witness() { Box::new(Stateless) } else { make_replica(Arc::clone(&system)) };
     let unknown = policy.unknown_database;
     let replica = open_replica(replica, unknown, &system, &env, &storage, &files, &raft).await?;
+    let stamps = stamp_setup(replica.executable, &storage, &files);
     let (applier, reports, identity) = start_applier(replica, &env, &storage, &mut raft, &metrics)?;
     restoration.check_machine(&identity.own.machine)?;
     identity.claim_storage(&config, &*env.disk, me)?;
@@ -196,7 +201,7 @@ pub(super) async fn open(
         output: Output::default(),
         housekeeping: Housekeeping::new(&cx),
         log: Log { writer, rollbacks },
-        machine: Machine::new(&mut cx, applier, snapshots, identity),
+        machine: Machine::new(&mut cx, applier, snapshots, identity, stamps),
         requests: Requests::default(),
         peers: Peers::start(&mut cx, access, fetcher, files.capabilities),
         startup: Startup::new(&cx, policy, stored),
@@ -280,7 +285,7 @@ fn start_applier(
 
     // `stored` is the last entry in the application's database, if there is a database. With a
     // `hold`, that database must get no entries yet, and has not loaded the snapshot.
-    let OpenedReplica { replica, identity, hold, stored } = replica;
+    let OpenedReplica { replica, identity, hold, stored, .. } = replica;
     let snapshot = storage.snapshot.as_ref().filter(|_| hold.is_none());
     let applied = snapshot.map_or(Index(0), |snapshot| snapshot.meta.last.index);
 
@@ -339,6 +344,23 @@ struct OpenedReplica {
     hold: Option<Hold>,
     /// The last entry that the database contains, or `None` if the state is in memory.
     stored: Option<EntryId>,
+    /// The id of the executable, if the state machine makes stamps.
+    executable: Option<u32>,
+}
+
+/// Finds the stamp and the types of the previous run.
+fn stamp_setup(
+    executable: Option<u32>,
+    storage: &OpenedStorage,
+    files: &MemberFiles,
+) -> StampSetup {
+    let in_log = |(entry, _): &(EntryId, _)| storage.wal.term(entry.index) == Some(entry.term);
+    let stored = storage.commit_hint.stamp().filter(in_log);
+    StampSetup {
+        executable,
+        stored: stored.and_then(|(_, data)| postcard::from_bytes(&data).ok()),
+        recorded_types: files.identity.as_ref().and_then(|it| it.machine.types.clone()),
+    }
 }
 
 /// Checks that the storage belongs to the replica's state machine, and loads the newest snapshot
@@ -393,14 +415,17 @@ async fn open_replica(
                 Err(ReplicaError::Lost("the database lacks the cluster's initial data".into()));
         }
 
+        let executable = replica.executable();
         match result {
             // Another data member can supply a copy of the database.
             Err(ReplicaError::Lost(reason)) if !is_alone => {
                 tracing::warn!(node = me.node.0, "{reason}");
-                let hold = Some(Hold::Lost);
-                Ok(OpenedReplica { replica, identity, hold, stored: Some(EntryId::ZERO) })
+                let (hold, stored) = (Some(Hold::Lost), Some(EntryId::ZERO));
+                Ok(OpenedReplica { replica, identity, hold, stored, executable })
             }
-            result => result.map(|stored| OpenedReplica { replica, identity, hold, stored }),
+            result => {
+                result.map(|stored| OpenedReplica { replica, identity, hold, stored, executable })
+            }
         }
     };
     run_blocking(open).await.map_err(replica_error)

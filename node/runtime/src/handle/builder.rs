@@ -349,6 +349,7 @@ impl StartOptions {
 
         let DriverHandle {
             me,
+            machine,
             requests,
             status,
             report,
@@ -362,7 +363,7 @@ impl StartOptions {
 
         // A budget of 1 allows one backup at a time.
         let budget = MemoryBudget::new(Limit::Backups, 1);
-        let backups = Arc::new(BackupState { cluster, member: me, budget });
+        let backups = Arc::new(BackupState { cluster, member: me, machine, budget });
         let shared = Shared {
             machine: self.machine,
             runtime: tokio::runtime::Handle::current(),

@@ -23,6 +23,7 @@ use crate::health::fault_tolerance::FaultTolerance;
 use crate::health::report::SharedReport;
 use crate::health::status::Status;
 use crate::health::witness::WitnessStatus;
+use crate::messages::identity::MachineName;
 use crate::state::reply::RequestError;
 use crate::state::system;
 use deadline::Settings;
@@ -34,6 +35,7 @@ use std::marker::PhantomData;
 use std::ops::Deref;
 use std::sync::Arc;
 use std::sync::Mutex;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::sync::{Notify, mpsc, oneshot, watch};
 use tokio::time::Instant;
@@ -85,6 +87,7 @@ pub struct Shared {
 pub(crate) struct BackupState {
     pub(crate) cluster: String,
     pub(crate) member: MemberId,
+    pub(crate) machine: MachineName,
     /// Limits the member to one backup at a time.
     pub(crate) budget: Arc<MemoryBudget>,
 }
@@ -176,6 +179,17 @@ impl Handle {
     /// Implements [`Node::state_problem`].
     pub fn state_problem(&self) -> Option<StateProblem> {
         self.report.read().state.as_ref()?.state_problem.clone()
+    }
+
+    /// Fails if a majority of the voters has another state than this member.
+    pub(super) fn refuse_if_outvoted(&self) -> Result<(), Error> {
+        bug!(OutvotedMemberServes => return Ok(()));
+        if self.system.is_outvoted.load(Ordering::Relaxed)
+            && let Some(problem) = self.state_problem()
+        {
+            return Err(Error::StateUnavailable { problem });
+        }
+        Ok(())
     }
 
     /// Converts a failure to its error, which names the state machine if that is the cause.

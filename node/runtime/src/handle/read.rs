@@ -88,6 +88,7 @@ impl Handle {
         options: ReadOptions,
         read: impl FnOnce(&S) -> R + Send + 'static,
     ) -> Result<ReadResult<R>, Error> {
+        self.refuse_if_outvoted()?;
         let timeout = self.caller_timeout(options.timeout);
         self.read_any(options.consistency, timeout, move |state| read(downcast(state))).await
     }

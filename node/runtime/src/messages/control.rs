@@ -34,6 +34,7 @@
 //! 38  forwarded request    │ boot │ number │ a non-member's Party and JoinRequest; the response
 //!                          │ is a JoinResponse (`join_protocol.rs`)
 //! 39  introduction         │ Introduction (postcard)
+//! 40  stamp                │ Stamp (postcard) │ ignored bytes
 //! 48  staged               │ the fingerprint of the sender's backup, 16 bytes
 //! 49  restored             │ Origin (`origin.rs`)
 //!     an entry             │ term │ index │ time │ kind u8 │ length u32 │ data
@@ -48,6 +49,7 @@ use crate::messages::endorsement::{Chain, Introduction};
 use crate::messages::maintenance::QUERY;
 use crate::messages::message_batch::MessageBatch;
 use crate::messages::origin::{Fingerprint, Origin};
+use crate::messages::stamp::Stamp;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use holm_raft_core::{
     Announcement, Boot, Configuration, Entry, EntryId, EntryKind, Index, LogTime, NodeId, Report,
@@ -84,6 +86,7 @@ mod kind {
     pub(super) const FETCH_CALL: u8 = 37;
     pub(super) const NON_MEMBER_CALL: u8 = 38;
     pub(super) const INTRODUCTION: u8 = 39;
+    pub(super) const STAMP: u8 = 40;
     pub(super) const STAGED: u8 = 48;
     pub(super) const RESTORED: u8 = 49;
 }
@@ -154,6 +157,8 @@ pub(crate) enum ControlMessage {
     Introduction(Box<Introduction>),
     /// The version of the application's state that the sender has applied.
     Version(u32),
+    /// The hash of the sender's state at one entry.
+    Stamp(Stamp),
     /// Forwarded proposals, or the responses to them.
     Batch(MessageBatch),
     /// A remote procedure call.
@@ -359,6 +364,7 @@ impl ControlMessage {
                 buffer.put_u8(kind::VERSION);
                 buffer.put_u32_le(*version);
             }
+            Self::Stamp(stamp) => return encode_with_kind(kind::STAMP, stamp),
 
             Self::RepairRequest(missing) => {
                 buffer.put_u8(kind::REPAIR_REQUEST);
@@ -409,6 +415,7 @@ impl ControlMessage {
 
             kind::OVERVIEW => Overview::decode(buffer).map(Self::Overview),
             kind::VERSION => buffer.try_get_u32_le().ok().map(Self::Version),
+            kind::STAMP => postcard::from_bytes(&buffer).ok().map(Self::Stamp),
 
             kind::REPAIR_REQUEST => decode_repair_range(buffer).map(Self::RepairRequest),
             kind::REPAIR_OFFER => RepairOffer::decode(buffer).map(Self::RepairOffer),
@@ -684,6 +691,7 @@ mod tests {
     use super::*;
     use crate::cluster::members::{Attempt, Change, Risk};
     use holm_raft_core::{Incarnation, Member, MemberId};
+    use holm_state::stamp::StateDigest;
     use std::collections::BTreeMap;
 
     fn configuration() -> Configuration {
@@ -720,7 +728,10 @@ mod tests {
         let report = bytes(1, &report.concat(), b"");
         let decoded =
             ControlMessage::Report(Epoch(5), Report::decode(&report[9..]).unwrap().encode());
+        let digest = StateDigest { exact: 1, unordered: 2, own_method: Some(3), reliability: None };
+        let stamp = Stamp { index: 9, digest, executable: 4, is_contradicted: true };
         vec![
+            (ControlMessage::Stamp(stamp), vec![40, 9, 1, 2, 1, 3, 0, 4, 1]),
             (decoded, bytes(17, &[0, u64::MAX], &report)),
             (ControlMessage::Ready(disk), vec![1]),
             (ControlMessage::Ready(memory), vec![1, 1]),

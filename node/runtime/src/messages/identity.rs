@@ -1,8 +1,10 @@
 //! What members compare before they share a log: their state machines, and their states
-//! before the first entry. The fields are sent and stored in this order.
+//! before the first entry. The fields are sent and stored in this order. The types come last, where
+//! 0.1.6 ignores them.
 
 use holm_raft_core::bug;
 use holm_state::machine::STORE_NAME;
+use holm_state::types::{Edits, Types};
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
@@ -13,9 +15,49 @@ pub(crate) struct Identity {
     pub(crate) initial: Option<Contents>,
     /// Whether the member has applied the cluster's log with this state machine.
     pub(crate) is_established: bool,
+    /// The types of the builds from which this member was rolled back. The log may have their
+    /// variants, whose positions no later build may reuse.
+    #[serde(skip)]
+    pub(crate) former_types: Vec<Types>,
 }
 
 impl Identity {
+    /// Encodes the identity, followed by a list of the current types and the former ones.
+    pub(crate) fn encode(&self) -> Vec<u8> {
+        let types = self.machine.types.iter().chain(&self.former_types).map(Types::encode);
+        let types = Some(types.collect::<Vec<_>>()).filter(|types| !types.is_empty());
+
+        let mut bytes = postcard::to_stdvec(self).expect("an identity is serializable");
+        bytes.extend(types.iter().flat_map(postcard::to_stdvec).flatten());
+        bytes
+    }
+
+    /// Decodes the result of [`encode`](Self::encode). Types of an unknown format count as absent.
+    pub(crate) fn decode(bytes: &[u8]) -> Option<Self> {
+        let (mut identity, rest) = postcard::take_from_bytes::<Self>(bytes).ok()?;
+        let types: Vec<&[u8]> = postcard::from_bytes(rest).unwrap_or_default();
+
+        let mut types = types.into_iter().map_while(Types::decode);
+        identity.machine.types = types.next();
+        identity.former_types = types.collect();
+        Some(identity)
+    }
+
+    /// Checks that `own` may use the storage that has recorded this identity.
+    pub(crate) fn admit(&self, own: &MachineName) -> Result<(), Mismatch> {
+        own.check(&self.machine)?;
+        let Some(types) = &own.types else { return Ok(()) };
+        self.former_types.iter().try_for_each(|former| types.check(former)).map_err(Mismatch::Types)
+    }
+
+    /// Returns the recorded types that a storage must remember once `own` has taken it over.
+    pub(crate) fn types_beyond(&self, own: &MachineName) -> Vec<Types> {
+        let recorded = self.machine.types.iter().chain(&self.former_types);
+        let is_beyond =
+            |old: &&Types| own.types.as_ref().is_some_and(|it| it.is_rollback_from(old));
+        recorded.filter(is_beyond).cloned().collect()
+    }
+
     /// Whether the stored log may be applied to the initial state with `hash`.
     ///
     /// Until a member is established, `UNHASHABLE` means that a peer has another initial state,
@@ -33,21 +75,38 @@ impl Identity {
 pub(crate) struct MachineName {
     pub(crate) name: String,
     pub(crate) is_database: bool,
+    /// `None` for the built-in store, and for what 0.1.6 has written, which matches any types.
+    #[serde(skip)]
+    pub(crate) types: Option<Types>,
+}
+
+/// The reason why two state machines may not share data.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Mismatch {
+    Name,
+    Types(Edits),
 }
 
 impl MachineName {
-    /// Whether the two state machines may share a log. An empty name matches any name except that
-    /// of the built-in store, because naming a state machine is optional.
-    pub(crate) fn matches(&self, other: &Self) -> bool {
-        bug!(OtherProgramAccepted => return true);
+    /// Checks that this state machine may share data with the `other` one. An empty name matches
+    /// any name except that of the built-in store, because naming a state machine is optional.
+    pub(crate) fn check(&self, other: &Self) -> Result<(), Mismatch> {
+        bug!(OtherProgramAccepted => return Ok(()));
         let names = [&*self.name, &*other.name];
         let has_wildcard = names.contains(&"") && !names.contains(&STORE_NAME);
-        self.is_database == other.is_database && (self.name == other.name || has_wildcard)
+        if self.is_database != other.is_database || !(self.name == other.name || has_wildcard) {
+            return Err(Mismatch::Name);
+        }
+
+        bug!(EditedTypesAccepted => return Ok(()));
+        let types = self.types.as_ref().zip(other.types.as_ref());
+        types.map_or(Ok(()), |(own, other)| own.check(other)).map_err(Mismatch::Types)
     }
 
     /// Returns the name for a backup's header. Without one, every release can read the file.
     pub(crate) fn in_backups(self) -> Option<Self> {
-        Some(self).filter(|machine| !machine.name.is_empty() && machine.name != STORE_NAME)
+        let is_known = !self.name.is_empty() || self.types.is_some();
+        Some(self).filter(|machine| is_known && machine.name != STORE_NAME)
     }
 }
 
@@ -135,12 +194,12 @@ mod tests {
 
     #[test]
     fn missing_name_matches_all_but_the_store() {
-        let named = |name: &str| MachineName { name: name.into(), is_database: false };
-        let matches = |name| ["", "a", STORE_NAME].map(|other| named(name).matches(&named(other)));
+        let named = |name: &str| MachineName { name: name.into(), ..MachineName::default() };
+        let matches = |name| ["", "a", STORE_NAME].map(|it| named(name).check(&named(it)).is_ok());
         assert_eq!(matches(""), [true, true, false]);
         assert_eq!(matches("b"), [true, false, false]);
         assert_eq!(matches(STORE_NAME), [false, false, true]);
-        assert!(!named("a").matches(&MachineName { is_database: true, ..named("a") }));
+        assert!(named("a").check(&MachineName { is_database: true, ..named("a") }).is_err());
     }
 
     /// A change of the hash would make members refuse new databases after an upgrade.
@@ -149,11 +208,10 @@ mod tests {
         let mut hasher = crate::StateHasher::new(Default::default());
         hasher.add(&("table", 7_u64, vec![1_u8, 2])).unwrap();
         let ((hash, size), name) = (hasher.summary(), "a".into());
-        let (machine, initial) =
-            (MachineName { name, is_database: true }, Some(Contents { hash, size, version: 3 }));
-        let encoded = postcard::to_stdvec(&Identity { machine, initial, is_established: true });
+        let machine = MachineName { name, is_database: true, types: None };
+        let initial = Some(Contents { hash, size, version: 3 });
         assert_eq!(
-            encoded.unwrap(),
+            Identity { machine, initial, is_established: true, former_types: Vec::new() }.encode(),
             [1, 97, 1, 1, 203, 195, 196, 211, 165, 165, 135, 224, 4, 5, 3, 1]
         );
     }

@@ -40,8 +40,10 @@ pub(crate) fn decode_capabilities(response: &[u8]) -> (Capabilities, Vec<AgedCon
 
 /// Decodes the identity of a member's state machine, which follows the member's capabilities.
 pub(crate) fn decode_identity(response: &[u8]) -> Option<Identity> {
-    let (_, identity) = decode_response::<(CapabilityFields, _)>(response)?;
-    identity
+    let response = response.strip_prefix(&[RESPONSE_TAG])?;
+    let ((_, is_present), rest) =
+        postcard::take_from_bytes::<(CapabilityFields, bool)>(response).ok()?;
+    is_present.then(|| Identity::decode(rest))?
 }
 
 /// Encodes the response to a maintenance call.

@@ -11,6 +11,7 @@ use crate::handle::Node;
 use crate::state::system::epochs::Subject;
 use crate::state::system::expired_tokens::DatedToken;
 use holm_raft_core::bug;
+use serde::Serialize;
 use serde::de::DeserializeOwned;
 use std::fmt;
 use std::sync::Arc;
@@ -106,6 +107,9 @@ impl<S: StateMachine> Opener<S> {
 
     /// Opens a token that any member has sealed, normally from the local state alone.
     ///
+    /// A token opens only as the type that was sealed: the names of the types, fields and variants
+    /// in its state must be the same, in the same positions.
+    ///
     /// The method first catches up with the leader only if this member may be behind: if the member
     /// does not know the token's key, has not applied a revocation that preceded the token, or has
     /// restarted with an unconfirmed revocation of the token in its log. Because of the last case,
@@ -114,7 +118,10 @@ impl<S: StateMachine> Opener<S> {
     ///
     /// # Errors
     /// [`Refused`] for every kind of failure.
-    pub async fn open<T: DeserializeOwned>(&self, token: &str) -> Result<Opened<T>, Refused> {
+    pub async fn open<T: Serialize + DeserializeOwned>(
+        &self,
+        token: &str,
+    ) -> Result<Opened<T>, Refused> {
         self.open_if_decidable(token).await?.ok_or(Refused)
     }
 
@@ -123,7 +130,7 @@ impl<S: StateMachine> Opener<S> {
     ///
     /// # Errors
     /// [`Refused`] if the token is invalid.
-    pub async fn open_if_decidable<T: DeserializeOwned>(
+    pub async fn open_if_decidable<T: Serialize + DeserializeOwned>(
         &self,
         token: &str,
     ) -> Result<Option<Opened<T>>, Refused> {
@@ -174,7 +181,7 @@ impl<S: StateMachine> Opener<S> {
     ///
     /// # Errors
     /// [`Refused`] for every kind of failure, including the lack of a quorum.
-    pub async fn open_linearizable<T: DeserializeOwned>(
+    pub async fn open_linearizable<T: Serialize + DeserializeOwned>(
         &self,
         token: &str,
     ) -> Result<Opened<T>, Refused> {
@@ -187,13 +194,19 @@ impl<S: StateMachine> Opener<S> {
     ///
     /// # Errors
     /// [`Refused`] for every kind of failure.
-    pub fn open_local<T: DeserializeOwned>(&self, token: &str) -> Result<Opened<T>, Refused> {
+    pub fn open_local<T: Serialize + DeserializeOwned>(
+        &self,
+        token: &str,
+    ) -> Result<Opened<T>, Refused> {
         self.try_open(token).map_err(|_| self.count_refusal())
     }
 
     /// Decrypts a session token, and checks against the local state that the token has neither
     /// expired nor been revoked.
-    fn try_open<T: DeserializeOwned>(&self, token: &str) -> Result<Opened<T>, OpenFailure> {
+    fn try_open<T: Serialize + DeserializeOwned>(
+        &self,
+        token: &str,
+    ) -> Result<Opened<T>, OpenFailure> {
         let shared = &*self.shared;
         let token = Token::parse(token).ok_or(OpenFailure::Invalid)?;
 

@@ -7,7 +7,7 @@ use super::open::{Opened, Opener};
 use super::options::SessionOptions;
 use super::setup;
 use super::token;
-use super::token::{Context, MILLIS_PER_SECOND, RANDOM_BYTES, TOKEN_BYTES_MAX};
+use super::token::{Context, Format, MILLIS_PER_SECOND, RANDOM_BYTES, TOKEN_BYTES_MAX};
 use super::token::{SubjectStamp, TokenMetadata};
 use crate::StateMachine;
 use crate::cluster::error::Error;
@@ -92,14 +92,15 @@ impl SessionShared {
         is_final.then(|| self.context.get_or_init(create))
     }
 
-    /// Returns `version` if a token should name it, because it has added a field to `state`.
-    fn version_to_name(&self, version: u32, state: &impl Serialize) -> Option<u32> {
+    /// Returns `version` if a token should name it, because it has added a field to `state`,
+    /// and otherwise 0.
+    fn version_to_name(&self, version: u32, state: &impl Serialize) -> u32 {
         let encode = |version| {
             let layout = Layout::new(version, self.supported_version);
             layout.run(|| postcard::to_stdvec(state).map(Zeroizing::new))
         };
 
-        (encode(version) != encode(0)).then_some(version)
+        if encode(version) == encode(0) { 0 } else { version }
     }
 
     /// Hashes a subject's name, such as a user id.
@@ -316,8 +317,7 @@ impl Sealer {
     /// # Errors
     /// [`SealError`] if no key is available, or the state is too large, cannot be encoded, or omits
     /// a field through `skip_serializing_if`. `T` has no decoder that could check more. A state
-    /// with serde's `tag` is sealed, but never opens, and one with `skip` on a variant may open as
-    /// another value. `Session::set` refuses both.
+    /// with serde's `tag`, or a variant that follows one with `skip`, is sealed but never opens.
     pub fn seal<T: Serialize>(&self, state: &T) -> Result<String, SealError> {
         self.seal_whole(self.0.new_metadata(None), state)
     }
@@ -380,9 +380,12 @@ impl Sealer {
         // need not wait for an upgrade, which a program may never request.
         let common_version = shared.system.common_version.load(Ordering::Relaxed);
         let version = shared.system.version().max(common_version);
-        let named_version = shared.version_to_name(version, state);
-        let text = Layout::new(version, shared.supported_version)
-            .run(|| token::seal(number, &key, context, metadata, state, named_version, nonce))
+        let state_version = shared.version_to_name(version, state);
+        let has_names = !shared.system.has_older_release.load(Ordering::Relaxed);
+        let format = Format { state_version, has_names };
+
+        let text = Layout::new(state_version, shared.supported_version)
+            .run(|| token::seal(number, &key, context, metadata, state, format, nonce))
             .map_err(SealError::Encode)?;
 
         let bytes = text.len() + shared.cookie.overhead();

@@ -20,6 +20,10 @@
 //! Version 3 is for a state that has a field with `Since`. Its sealed part begins with the state
 //! version as a varint, because the same bytes may be another state in another version.
 //!
+//! Version 4 always has the state version, followed by 4 bytes with a digest of the names in the
+//! state, because the same bytes may also be a state of another type. The earlier versions are
+//! sealed only for as long as a member runs 0.1.6.
+//!
 //! The cipher is not AES-GCM, whose nonces are too short to be chosen at random by many members
 //! under one key.
 
@@ -29,6 +33,7 @@ use crate::state::system::wrapping::{NONCE_BYTES, TAG_BYTES};
 use base64ct::{Base64UrlUnpadded, Encoding};
 use holm_state::codec::{self, Layout};
 use holm_state::digest;
+use holm_state::hash::digest_names;
 use orion::hazardous::aead::xchacha20poly1305::{Nonce, SecretKey, XChaCha20Poly1305};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -37,6 +42,7 @@ use zeroize::Zeroizing;
 
 const VERSION: u8 = 2;
 const VERSION_WITH_STATE_VERSION: u8 = 3;
+const VERSION_WITH_NAMES: u8 = 4;
 /// The maximum length of a key number, which postcard encodes as a varint `u32`.
 const KEY_BYTES_MAX: usize = 5;
 /// The maximum size of a token. Browsers reject longer cookies, attributes included.
@@ -99,6 +105,15 @@ impl TokenMetadata {
     }
 }
 
+/// What a token says about the type of its state.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Format {
+    /// The state version, if it has added a field to the state, and otherwise 0.
+    pub(crate) state_version: u32,
+    /// Whether the token has a digest of the state's names, which 0.1.6 can't read.
+    pub(crate) has_names: bool,
+}
+
 /// Returns a nonce that hides `provenance` from everyone without the `key`.
 pub(super) fn nonce(
     key: &SecretKey,
@@ -123,14 +138,18 @@ pub(crate) fn seal<T: Serialize>(
     context: &Context,
     metadata: TokenMetadata,
     state: &T,
-    state_version: Option<u32>,
+    Format { state_version, has_names }: Format,
     nonce: [u8; NONCE_BYTES],
 ) -> Result<String, String> {
-    let (version, prefix) = match state_version {
-        None => (VERSION, codec::encode(&metadata, Vec::new())?),
-        Some(named) => (VERSION_WITH_STATE_VERSION, codec::encode(&(named, metadata), Vec::new())?),
+    let (version, prefix) = if has_names {
+        let names = digest_names(state).to_le_bytes();
+        (VERSION_WITH_NAMES, codec::encode(&(state_version, names), Vec::new())?)
+    } else if state_version > 0 {
+        (VERSION_WITH_STATE_VERSION, codec::encode(&state_version, Vec::new())?)
+    } else {
+        (VERSION, Vec::new())
     };
-    let plaintext = Zeroizing::new(codec::encode(state, prefix)?);
+    let plaintext = Zeroizing::new(codec::encode(&(metadata, state), prefix)?);
 
     let mut bytes = Zeroizing::new(codec::encode(&number, vec![version])?);
     let header_len = bytes.len();
@@ -192,10 +211,7 @@ impl Token {
         let key_len = header_len - size_of_val(&VERSION);
         let is_canonical = postcard::to_stdvec(&key).ok()?.len() == key_len;
         let is_complete = rest.len() >= NONCE_BYTES + TAG_BYTES && key_len <= KEY_BYTES_MAX;
-        if !matches!(*version, VERSION | VERSION_WITH_STATE_VERSION)
-            || !is_canonical
-            || !is_complete
-        {
+        if !(VERSION..=VERSION_WITH_NAMES).contains(version) || !is_canonical || !is_complete {
             return None;
         }
         Some(Self { bytes, header_len, key })
@@ -214,9 +230,9 @@ impl Token {
         Provenance(hidden ^ mask(key, random))
     }
 
-    /// Decrypts the token. Returns `None` if the token was altered, or sealed with another key or
-    /// context. `supported` is the `STATE_VERSION` of this build.
-    pub(crate) fn open<T: DeserializeOwned>(
+    /// Decrypts the token. Returns `None` if it was altered, or sealed with another key, context or
+    /// type. `supported` is the `STATE_VERSION` of this build.
+    pub(crate) fn open<T: Serialize + DeserializeOwned>(
         mut self,
         key: &SecretKey,
         context: &Context,
@@ -234,27 +250,59 @@ impl Token {
         tests::count_decrypted(rest.len());
         XChaCha20Poly1305::open(key, &nonce, rest, Some(&associated_data), &mut plaintext).ok()?;
 
-        let (opened, body) = if self.bytes[0] == VERSION {
-            (Layout::new(0, supported).decode(|| codec::decode(&plaintext)), &plaintext[..])
-        } else {
-            let (version, rest) = postcard::take_from_bytes(&plaintext).ok()?;
-            let layout = (version <= supported).then(|| Layout::new(version, supported))?;
-            (layout.run(|| codec::decode(rest)), rest)
-        };
-        opened.inspect_err(|_| log_unsupported_type::<T>(body)).ok()
+        decode(self.bytes[0], &plaintext, supported)
     }
 }
 
-/// Says once that no token will ever open as a `T`. Sealing can't notice that, as it has no
-/// decoder.
-fn log_unsupported_type<T: DeserializeOwned>(body: &[u8]) {
-    static LOGGED: Once = Once::new();
-    if !LOGGED.is_completed()
+/// Decodes the sealed part of an authentic token of the version `format`.
+fn decode<T: Serialize + DeserializeOwned>(
+    format: u8,
+    plaintext: &[u8],
+    supported: u32,
+) -> Option<(TokenMetadata, T)> {
+    if format == VERSION {
+        let opened = Layout::new(0, supported).decode(|| codec::decode(plaintext));
+        return opened.inspect_err(|_| log_refusal::<T>(plaintext)).ok();
+    }
+
+    let (version, mut body) = postcard::take_from_bytes(plaintext).ok()?;
+    let layout = (version <= supported).then(|| Layout::new(version, supported))?;
+    let mut names = None;
+    if format == VERSION_WITH_NAMES {
+        let (digest, rest) = body.split_first_chunk()?;
+        (names, body) = (Some(u32::from_le_bytes(*digest)), rest);
+    }
+
+    let opened = layout.run(|| {
+        let opened = codec::decode::<(TokenMetadata, T)>(body).ok();
+        opened.filter(|(_, state)| names.is_none_or(|names| names == digest_names(state)))
+    });
+    if opened.is_none() {
+        log_refusal::<T>(body);
+    }
+    opened
+}
+
+/// Says once why a token does not open as a `T`. Sealing can't notice that, as it has no decoder.
+fn log_refusal<T: DeserializeOwned>(body: &[u8]) {
+    static LOGGED: [Once; 2] = [const { Once::new() }; 2];
+    let [unsupported, other_type] = &LOGGED;
+
+    if !unsupported.is_completed()
         && let Ok((_, state)) = postcard::take_from_bytes::<TokenMetadata>(body)
         && let Some(reason) = codec::find_unsupported_type::<T>(state)
     {
-        LOGGED.call_once(|| tracing::error!("a valid session token is refused: {reason}"));
+        unsupported.call_once(|| tracing::error!("a valid session token is refused: {reason}"));
+        return;
     }
+
+    other_type.call_once(|| {
+        tracing::warn!(
+            "a session token is refused, because it was not sealed as this build's `{}`; unless \
+             that type was edited, seal and open the same type, without `skip` on a variant",
+            std::any::type_name::<T>()
+        );
+    });
 }
 
 /// Fuzzes token parsing, and returns whether `text` parsed. Asserts that a parsed token encodes to
@@ -338,7 +386,7 @@ mod tests {
     };
 
     fn seal_state(state: &Vec<u8>) -> String {
-        seal(1, &key(1), &context(), METADATA, state, None, [7; NONCE_BYTES]).unwrap()
+        seal(1, &key(1), &context(), METADATA, state, Format::default(), [7; NONCE_BYTES]).unwrap()
     }
 
     fn open_token(
@@ -355,6 +403,26 @@ mod tests {
         assert_eq!(text, GOLDEN);
         let opened = open_token(&text, &key(1), &context());
         assert_eq!(opened, Some((METADATA, b"state".to_vec())));
+    }
+
+    #[test]
+    fn token_with_names_opens_only_as_its_type() {
+        #[derive(Debug, PartialEq, Serialize, Deserialize)]
+        struct User(u8);
+        #[derive(Debug, PartialEq, Serialize, Deserialize)]
+        struct Admin(u8);
+
+        let format = Format { state_version: 0, has_names: true };
+        let text = seal(1, &key(1), &context(), METADATA, &User(7), format, [7; NONCE_BYTES]);
+        let text = text.unwrap();
+        assert_eq!(
+            text,
+            "BAEHBwcHBwcHBwcHBwcHBwcHBwcHBwcHBwedWNC0DkqVrwspoRusFVxkmd00V4RiQVNvTtHWqo0"
+        );
+
+        let token = || Token::parse(&text).unwrap();
+        assert_eq!(token().open(&key(1), &context(), 0), Some((METADATA, User(7))));
+        assert_eq!(token().open::<Admin>(&key(1), &context(), 0), None);
     }
 
     /// The token for [`METADATA`] and the state `state`, with version 2 and key 1.
@@ -390,7 +458,7 @@ mod tests {
     #[test]
     fn provenance_is_hidden_in_the_nonce() {
         let nonce = nonce(&key(1), [7; RANDOM_BYTES], Provenance(5));
-        let text = seal(1, &key(1), &context(), METADATA, &(), None, nonce).unwrap();
+        let text = seal(1, &key(1), &context(), METADATA, &(), Format::default(), nonce).unwrap();
         let token = Token::parse(&text).unwrap();
         assert_eq!(token.provenance(&key(1)), Provenance(5));
         assert_ne!(token.provenance(&key(2)), Provenance(5));
@@ -403,22 +471,32 @@ mod tests {
         let metadata =
             TokenMetadata { issued: 15_768_000_000, lifetime_s: 2_592_000, subject, ..METADATA };
         let (state, nonce) = (vec![1_u8; 512], [7; NONCE_BYTES]);
-        let text = seal(100, &key(1), &context(), metadata, &state, None, nonce).unwrap();
+        let text =
+            seal(100, &key(1), &context(), metadata, &state, Format::default(), nonce).unwrap();
         assert!(text.len() <= 770, "{}", text.len());
         assert!(seal_state(&state).len() <= 760, "{}", seal_state(&state).len());
     }
 
     #[test]
     fn empty_state_round_trips() {
-        let text = seal(1, &key(1), &context(), METADATA, &(), None, [7; NONCE_BYTES]).unwrap();
+        let text = seal(1, &key(1), &context(), METADATA, &(), Format::default(), [7; NONCE_BYTES])
+            .unwrap();
         let opened = Token::parse(&text).unwrap().open::<()>(&key(1), &context(), 0);
         assert_eq!(opened, Some((METADATA, ())));
     }
 
     #[test]
     fn trailing_plaintext_is_rejected() {
-        let text =
-            seal(1, &key(1), &context(), METADATA, &(7_u8, 8_u8), None, [7; NONCE_BYTES]).unwrap();
+        let text = seal(
+            1,
+            &key(1),
+            &context(),
+            METADATA,
+            &(7_u8, 8_u8),
+            Format::default(),
+            [7; NONCE_BYTES],
+        )
+        .unwrap();
         let prefix = Token::parse(&text).unwrap().open::<u8>(&key(1), &context(), 0);
         assert_eq!(prefix, None);
     }

@@ -12,16 +12,19 @@ use crate::StateMachine;
 use crate::config::blocking::run_blocking;
 use crate::config::environment::Clock;
 use crate::config::metrics::MetricsRecorder;
+use crate::legacy::state_name;
 use crate::messages::identity::{Contents, Identity};
 use crate::state::envelope::{Body, Dedup, Envelope};
 use crate::state::replica::database::Home;
 use crate::state::replica::frozen::EncodeFn;
+use crate::state::replica::stamps::{Hashed, ReplayCheck, StampRequest};
 use crate::state::replica::{Replica, ReplicaError};
 use crate::state::reply::{ProposalResult, Proposer, ReadAttempt, Response, Watcher};
 use bytes::Bytes;
 use holm_raft_core::limit::{self, Limit};
 use holm_raft_core::{EntryId, Index, LogTime, SnapshotMeta, bug};
-use holm_state::machine::Position;
+use holm_state::machine::{Position, STORE_NAME};
+use holm_state::stamp::executable_id;
 use holm_wal::{Disk, Snapshot};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
@@ -61,6 +64,12 @@ pub(crate) enum Work {
     ReleaseReceipts(Index),
     /// Ask the state machine for its next expiry.
     PublishExpiry,
+    /// Hash the state in the background.
+    Stamp(StampRequest),
+    /// Compare the state with a stamp of the previous run, once that stamp's entry is applied.
+    CheckReplay(Box<ReplayCheck>),
+    /// Poll the watchers, because the member is no longer outvoted.
+    PollWatchers,
 }
 
 /// A batch of committed commands. The batch advances the applied index to `to`.
@@ -120,6 +129,8 @@ pub(crate) struct ApplierShared {
     pub(crate) current_index: Arc<AtomicU64>,
     /// The number of finished work items.
     pub(crate) finished: Arc<AtomicU64>,
+    /// Whether the applier's task is to end with a hash of its state.
+    pub(crate) needs_last_stamp: Arc<AtomicBool>,
     /// Set if the applier has panicked.
     pub(crate) panicked: Arc<AtomicBool>,
 }
@@ -143,8 +154,16 @@ impl Drop for Channels {
     }
 }
 
+/// The applier's task. Its result is the hash for the member's last stamp, if one was needed.
+pub(crate) type ApplierTask = JoinHandle<Option<Hashed>>;
+
 /// A [`Replica`] with the type of its state machine erased.
 pub(crate) trait AnyReplica: Send {
+    /// Returns the id of the executable, if the state machine makes stamps. This function blocks.
+    fn executable(&self) -> Option<u32> {
+        None
+    }
+
     /// See [`Replica::identify`].
     fn identify(&mut self, _: &Arc<dyn Disk>) -> Result<Identity, ReplicaError> {
         Ok(Identity::default())
@@ -174,10 +193,14 @@ pub(crate) trait AnyReplica: Send {
 
     /// Spawns the applier task, which takes ownership of the replica. `applied` is the replica's
     /// applied index.
-    fn start(self: Box<Self>, applied: Index, channels: Channels) -> JoinHandle<()>;
+    fn start(self: Box<Self>, applied: Index, channels: Channels) -> ApplierTask;
 }
 
 impl<S: StateMachine> AnyReplica for Replica<S> {
+    fn executable(&self) -> Option<u32> {
+        (state_name::<S>() != STORE_NAME).then(executable_id::<S>)
+    }
+
     fn identify(&mut self, disk: &Arc<dyn Disk>) -> Result<Identity, ReplicaError> {
         Self::identify(self, disk)
     }
@@ -204,7 +227,7 @@ impl<S: StateMachine> AnyReplica for Replica<S> {
         Self::open(self, home, snapshot)
     }
 
-    fn start(self: Box<Self>, applied: Index, channels: Channels) -> JoinHandle<()> {
+    fn start(self: Box<Self>, applied: Index, channels: Channels) -> ApplierTask {
         self.publish_size();
         self.system.has_database.store(self.is_durable(), Ordering::Relaxed);
 
@@ -214,6 +237,8 @@ impl<S: StateMachine> AnyReplica for Replica<S> {
             watchers: Vec::new(),
             uncommitted: Vec::new(),
             needs_snapshot: false,
+            replay_check: None,
+            has_failed: false,
             unfinished: None,
             relay: None,
             span: Span::none(),
@@ -233,6 +258,10 @@ struct Applier<S: StateMachine> {
     uncommitted: Vec<(Proposer, ProposalResult<S::Reply>)>,
     /// Whether a replay has ended at a missing receipt.
     needs_snapshot: bool,
+    /// The stamp of the previous run, until the replay has reached its entry.
+    replay_check: Option<Box<ReplayCheck>>,
+    /// Whether an error has left the state incomplete or wrong.
+    has_failed: bool,
     /// The rest of a group of reads that has turned out to be slow. It is the next work item.
     unfinished: Option<Work>,
     /// While the applier runs on a blocking thread, its task wakes the callers.
@@ -252,7 +281,7 @@ enum Pace {
 impl<S: StateMachine> Applier<S> {
     /// Processes work until the driver closes the channel. Each work item runs inline on the async
     /// runtime, or on a blocking thread if the item may be slow.
-    async fn run(mut self) {
+    async fn run(mut self) -> Option<Hashed> {
         // Only this task creates the span, so that it keeps none of the caller of `open` alive. A
         // span of a lower level would be missing from the warnings of a filtered log.
         self.span = tracing::error_span!("member", node = self.channels.node);
@@ -284,8 +313,7 @@ impl<S: StateMachine> Applier<S> {
                 });
                 // If the work panicked, the state is lost. Returning closes the `reports` channel,
                 // which tells the driver task that the applier has ended.
-                let Ok(result) = relay_until(blocking, &mut responses).await else { return };
-                (self, pace, next) = result;
+                (self, pace, next) = relay_until(blocking, &mut responses).await.ok()?;
                 self.relay = None;
             } else {
                 pace = self.execute(work);
@@ -305,7 +333,15 @@ impl<S: StateMachine> Applier<S> {
         if self.replica.is_durable() {
             // Closing a database may block.
             run_blocking(move || drop(self)).await;
+            return None;
         }
+
+        // A state that has not passed the check must not replace the stored stamp.
+        let is_needed = self.channels.shared.needs_last_stamp.load(Ordering::Relaxed);
+        if !is_needed || self.has_failed || self.replay_check.is_some() {
+            return None;
+        }
+        Some(run_blocking(move || self.replica.stamp_job(self.applied, false)()).await)
     }
 
     /// Executes `work`, and then queued work for as long as that may block too, which saves two
@@ -324,17 +360,20 @@ impl<S: StateMachine> Applier<S> {
     fn may_block(&self, work: &Work) -> bool {
         match work {
             Work::Freeze(_) | Work::Copy(..) | Work::Export(_) | Work::Restore(_) => true,
-            Work::Preserve(_) => true,
+            Work::Preserve(_) | Work::Stamp(_) | Work::CheckReplay(_) => true,
             Work::ReleaseReceipts(_) => false,
             Work::Apply(batch) => {
                 let envelopes = || batch.commands.iter().map(|command| &command.envelope);
 
                 self.replica.state.may_block(Position::of(batch.to.index, batch.time))
+                    || self.replay_check.is_some()
                     || envelopes().any(|envelope| self.is_hash_requested(envelope))
                     || envelopes().any(Replica::<S>::is_slow)
                     || self.replica.batch_expires_many_replies(envelopes(), batch.time)
             }
-            Work::Read(_) | Work::Watch(..) | Work::PublishExpiry => self.replica.reads_may_block(),
+            Work::Read(_) | Work::Watch(..) | Work::PublishExpiry | Work::PollWatchers => {
+                self.replica.reads_may_block()
+            }
         }
     }
 
@@ -353,6 +392,7 @@ impl<S: StateMachine> Applier<S> {
         // A transaction is still open only after an error, or if the member is stopping.
         self.replica.rollback();
         if let Err(error) = result {
+            self.has_failed = true;
             self.channels.shared.stopping.store(true, Ordering::Relaxed);
             self.report(Report::Failed(error));
         }
@@ -383,7 +423,10 @@ impl<S: StateMachine> Applier<S> {
             Work::Watch(start_index, mut watcher) => {
                 // A watcher waits for a condition on the state. `poll` evaluates the condition, and
                 // returns `true` if the watcher must keep waiting.
-                if start_index > self.applied || watcher.poll(&self.replica.state, self.applied) {
+                if start_index > self.applied
+                    || self.replica.system.is_outvoted.load(Ordering::Relaxed)
+                    || watcher.poll(&self.replica.state, self.applied)
+                {
                     self.add_watcher(start_index, watcher);
                 }
                 Ok(())
@@ -417,6 +460,35 @@ impl<S: StateMachine> Applier<S> {
             Work::Preserve(contents) => self.replica.preserve(&self.replica.disk(), contents),
             Work::PublishExpiry => self.replica.publish_expiry(),
             Work::Restore(snapshot) => self.restore(&snapshot),
+
+            Work::Stamp(request) => {
+                self.stamp(request);
+                Ok(())
+            }
+            Work::CheckReplay(check) => {
+                self.replay_check = Some(check);
+                self.check_replay_through(self.applied)
+            }
+            Work::PollWatchers => {
+                self.poll_watchers();
+                Ok(())
+            }
+        }
+    }
+
+    fn stamp(&mut self, StampRequest { is_tested, on_hashed }: StampRequest) {
+        let index = self.applied;
+        let job = self.slow_step(VIEW_MS_MAX, |replica| replica.stamp_job(index, is_tested));
+        // Dropping the future detaches the job.
+        drop(run_blocking(move || on_hashed(job())));
+    }
+
+    /// Compares the state with the previous run's stamp, if that belongs to an entry up to `index`.
+    /// No command after the stamp's entry may have been applied.
+    fn check_replay_through(&mut self, index: Index) -> Result<(), ReplicaError> {
+        match self.replay_check.take_if(|check| check.stamp.index <= index.0) {
+            Some(check) => self.replica.check_replay(*check),
+            None => Ok(()),
         }
     }
 
@@ -501,6 +573,7 @@ impl<S: StateMachine> Applier<S> {
         // `current_index` names the running command in a panic report. 0 means that none is
         // running.
         self.channels.shared.current_index.store(0, Ordering::Relaxed);
+        self.check_replay_through(batch.to.index)?;
         self.end_batch(batch.to, batch.time)?;
         self.poll_watchers();
         self.report_applied(batch.bytes);
@@ -523,6 +596,7 @@ impl<S: StateMachine> Applier<S> {
     /// Applies one committed command and sends the result to the waiting caller, if any.
     fn apply_command(&mut self, command: CommittedCommand) -> Result<(), ReplicaError> {
         let CommittedCommand { id, time, envelope, reply } = command;
+        self.check_replay_through(Index(id.index.0 - 1))?;
         self.channels.shared.current_index.store(id.index.0, Ordering::Relaxed);
         let outcome = self.replica.apply(&envelope, id.index, time)?;
         self.applied = id.index;
@@ -582,6 +656,7 @@ impl<S: StateMachine> Applier<S> {
         self.replica.install(&snapshot.data, last, snapshot.meta.time)?;
         self.applied = last;
         self.needs_snapshot = false;
+        self.replay_check = None;
         self.replica.publish_size();
 
         self.poll_watchers();
@@ -606,6 +681,9 @@ impl<S: StateMachine> Applier<S> {
     /// been applied, and drops the watchers that have finished.
     fn poll_watchers(&mut self) {
         bug!(WakeUpLost => return);
+        if self.replica.system.is_outvoted.load(Ordering::Relaxed) {
+            return;
+        }
 
         // `poll` returns `true` while the watcher is still waiting.
         self.watchers.retain_mut(|(start_index, watcher)| {

@@ -11,6 +11,7 @@ pub(crate) mod frozen;
 pub mod harness;
 mod initial;
 mod initial_memory;
+pub(crate) mod stamps;
 #[cfg(test)]
 mod tests;
 

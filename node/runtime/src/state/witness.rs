@@ -1,14 +1,13 @@
 //! The applier of a witness, which has no state. It acknowledges all work, so that the driver
 //! compacts the witness's log like any other.
 
-use crate::state::applier::{AnyReplica, Channels, Report, StateCopy, Work};
+use crate::state::applier::{AnyReplica, ApplierTask, Channels, Report, StateCopy, Work};
 use crate::state::replica::ReplicaError;
 use crate::state::replica::database::Home;
 use crate::state::replica::frozen::{EncodeFn, Encoded};
 use holm_raft_core::{EntryId, Index};
 use holm_wal::Snapshot;
 use std::sync::atomic::Ordering;
-use tokio::task::JoinHandle;
 
 /// The data of a witness's snapshot: only a format version, which no state machine can load.
 pub(crate) const SNAPSHOT_DATA: &[u8] = &[6];
@@ -21,13 +20,14 @@ impl AnyReplica for Stateless {
         Ok(None)
     }
 
-    fn start(self: Box<Self>, _: Index, mut channels: Channels) -> JoinHandle<()> {
+    fn start(self: Box<Self>, _: Index, mut channels: Channels) -> ApplierTask {
         tokio::task::spawn(async move {
             while let Some(work) = channels.work.recv().await {
                 // Sending fails only if the driver has stopped.
                 let _ = channels.reports.send(acknowledge(work));
                 channels.shared.finished.fetch_add(1, Ordering::Relaxed);
             }
+            None
         })
     }
 }
@@ -44,6 +44,9 @@ fn acknowledge(work: Work) -> Report {
         }
         Work::Read(_) | Work::Watch(..) | Work::Copy(..) => {
             unreachable!("the handle of a witness refuses requests for data")
+        }
+        Work::Stamp(_) | Work::CheckReplay(_) | Work::PollWatchers => {
+            unreachable!("a witness has no stamps")
         }
         Work::PublishExpiry => unreachable!("a witness waits for no state version"),
         Work::Export(_) | Work::Preserve(_) | Work::ReleaseReceipts(_) => {

@@ -10,7 +10,7 @@
 //! │            │ u32     │ u32    │      │      │ before it, 32 bytes │
 //! └────────────┴─────────┴────────┴──────┴──────┴─────────────────────┘
 //! head  index u64 │ term u64 │ log time u64 │ node u64 │ incarnation u64 │ data's length u64
-//!       │ length u8, cluster's name │ state machine (version 2) │ configuration, to the end
+//!       │ length u8, cluster's name │ state machine (from version 2) │ configuration, to the end
 //! ```
 //! Integers are little-endian. The data has the format of a snapshot, and contains the sessions,
 //! the keys and the state machine.
@@ -39,6 +39,8 @@ const MAGIC: &[u8; 8] = b"HOLMBACK";
 pub const UNNAMED_VERSION: u32 = 1;
 /// The format version that also names the state machine.
 pub const NAMED_VERSION: u32 = 2;
+/// The format version that also has the state machine's types.
+pub const TYPED_VERSION: u32 = 3;
 /// The length of the magic bytes, the version and the header length field.
 const PREFIX_BYTES: usize = 16;
 /// The position of the format version in the prefix.
@@ -81,7 +83,7 @@ pub enum BackupError {
     Other,
     /// The file has an unsupported format version.
     #[error(
-        "the backup has format {found}, this build reads up to {NAMED_VERSION}; use the build \
+        "the backup has format {found}, this build reads up to {TYPED_VERSION}; use the build \
          that wrote it"
     )]
     Version {
@@ -122,7 +124,11 @@ impl BackupWriter {
         meta: &SnapshotMeta,
         data_bytes: u64,
     ) -> Self {
-        let version = if machine.is_some() { NAMED_VERSION } else { UNNAMED_VERSION };
+        let version = match machine {
+            None => UNNAMED_VERSION,
+            Some(MachineName { types: None, .. }) => NAMED_VERSION,
+            Some(_) => TYPED_VERSION,
+        };
         let machine = machine.map(machine_name::encode).unwrap_or_default();
         let configuration = meta.configuration.encode();
         let header_length = HEADER_BYTES + cluster.len() + machine.len() + configuration.len();
@@ -377,7 +383,7 @@ impl BackupHeader {
 
         let machine = match version {
             UNNAMED_VERSION => None,
-            _ => Some(machine_name::decode(&mut rest)?),
+            _ => Some(machine_name::decode(&mut rest, version == TYPED_VERSION)?),
         };
 
         let configuration = Configuration::decode(rest).ok()?;
@@ -479,7 +485,7 @@ impl BackupVerifier {
             return Ok(Some(PREFIX_BYTES - self.header_buffer.len()));
         }
         let found = self.version();
-        if !(UNNAMED_VERSION..=NAMED_VERSION).contains(&found) {
+        if !(UNNAMED_VERSION..=TYPED_VERSION).contains(&found) {
             return Err(BackupError::Version { found });
         }
 
@@ -565,8 +571,8 @@ pub(crate) mod tests {
     fn newer_format_version_is_rejected() {
         let mut file = backup().file().to_vec();
         // The format version is a little-endian u32 after the 8 magic bytes.
-        file[8] = 3;
-        assert_eq!(Backup::read(file.into()), Err(BackupError::Version { found: 3 }));
+        file[8] = 4;
+        assert_eq!(Backup::read(file.into()), Err(BackupError::Version { found: 4 }));
     }
 
     /// The streaming verifier accepts a valid backup in chunks of any size, from one byte to more

@@ -1,5 +1,5 @@
-//! The record file that names the state machine of a storage: `VERSION`, and the `Identity` in
-//! postcard.
+//! The record file that names the state machine of a storage: `VERSION`, and the encoded
+//! `Identity`.
 
 use crate::messages::identity::{Identity, MachineName};
 use crate::storage::{is_disk_full, record_file, run_job};
@@ -13,12 +13,11 @@ const VERSION: u8 = 1;
 
 /// Decodes the file's body. One of an unknown version counts as absent.
 pub(super) fn decode(body: &[u8]) -> Option<Identity> {
-    postcard::from_bytes(body.strip_prefix(&[VERSION])?).ok()
+    Identity::decode(body.strip_prefix(&[VERSION])?)
 }
 
 pub(crate) fn save(disk: &dyn Disk, me: MemberId, identity: &Identity) -> io::Result<()> {
-    let body = postcard::to_stdvec(&(VERSION, identity)).map_err(io::Error::other)?;
-    record_file::save(disk, FILE, me, &body)
+    record_file::save(disk, FILE, me, &[&[VERSION], &identity.encode()[..]].concat())
 }
 
 /// Records the state machine of a storage that a restore or an import is about to fill.

@@ -12,7 +12,7 @@ pub use summary::EntrySummary;
 use super::backup::{Backup, BackupWriter};
 use super::member_files::MemberFiles;
 use crate::config::environment::Environment;
-use crate::messages::identity::MachineName;
+use crate::messages::identity::{MachineName, Mismatch};
 use crate::state::envelope::Envelope;
 use crate::state::replica::frozen::{Encoded, uncompressed_bytes};
 use crate::state::replica::{Replica, ReplicaError};
@@ -303,11 +303,16 @@ impl<S: StateMachine> Replay<S> {
                            the log could be applied to; restore a backup instead";
             return Err(ReplayError::Storage(problem.into()));
         }
-        if let Some(recorded) = recorded.filter(|recorded| !recorded.matches(&machine)) {
-            return Err(ReplayError::Storage(format!(
-                "the data belongs to {recorded}, not to {machine}; call `holm::backup::replay` in \
-                 the program that wrote it"
-            )));
+        if let Some(recorded) = recorded {
+            machine.check(recorded).map_err(|mismatch| match mismatch {
+                Mismatch::Name => ReplayError::Storage(format!(
+                    "the data belongs to {recorded}, not to {machine}; call `holm::backup::replay` \
+                     in the program that wrote it"
+                )),
+                Mismatch::Types(edits) => {
+                    ReplayError::State(format!("this build would misread the data: {edits}"))
+                }
+            })?;
         }
 
         let meta = SnapshotMeta {

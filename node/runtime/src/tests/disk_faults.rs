@@ -302,10 +302,10 @@ async fn snapshot_on_full_disk_is_retried_with_backoff() {
     assert_eq!(numbers(member).await, Vec::from_iter(0..10));
     assert_eq!(member.status().borrow().snapshot, 0);
 
-    // Constant pauses of a second would give 60 attempts.
+    // Constant pauses of a second would give 60 attempts. A stamp copies the state too.
     tokio::time::sleep(Duration::from_mins(1)).await;
     let attempts = member.read(|numbers| numbers.1.load(Ordering::Relaxed)).await.unwrap();
-    assert!((15..=20).contains(&attempts), "{attempts}");
+    assert!((16..=21).contains(&attempts), "{attempts}");
 
     cluster.disk(1).set_capacity(u64::MAX);
     wait_for_status(member, |status| status.snapshot > 0).await;

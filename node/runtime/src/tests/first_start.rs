@@ -152,7 +152,7 @@ async fn streamed_backup_has_a_format_that_its_reader_supports() {
     let cluster = Cluster::<Schema>::new(1);
     let node = open(&cluster, 1).await;
 
-    for (format_max, prefix) in [(1, b"HOLMBACK\x01"), (2, b"HOLMBACK\x02"), (3, b"HOLMBACK\x02")] {
+    for (format_max, prefix) in [(1, b"HOLMBACK\x01"), (2, b"HOLMBACK\x02"), (4, b"HOLMBACK\x03")] {
         let mut stream =
             node.handle().stream_backup(ReadOptions::default(), format_max).await.unwrap();
         assert!(stream.chunks.recv().await.unwrap().starts_with(prefix), "{format_max}");

@@ -18,6 +18,7 @@ mod databases;
 mod disaster_recovery;
 mod disk_faults;
 mod disk_rollback;
+mod edits;
 mod embedding;
 mod events;
 mod expiry;

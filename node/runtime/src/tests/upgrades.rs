@@ -147,6 +147,11 @@ where
     node.snapshot().await.unwrap();
     node.propose(last).await.unwrap();
     node.shutdown().await;
+
+    // The data of 0.1.6 has no types and no stamp.
+    for file in ["state-machine", "committed"] {
+        holm_wal::Disk::remove(&*cluster.disk(1).attach(), file).unwrap();
+    }
     let node = cluster.builder(1).open(Tally::<u8, (), VERSION>::default()).await;
     let node = node.map_err(|error| error.to_string())?;
     match node.read(|tally| tally.0).await {

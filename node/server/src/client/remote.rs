@@ -1,6 +1,7 @@
 //! [`Remote`], the typed client of an embedder's commands and queries.
 
 mod call;
+mod known_types;
 #[cfg(test)]
 mod tests;
 mod transport;
@@ -15,14 +16,16 @@ use call::Call;
 use holm_runtime::cluster::topology::FileError;
 use holm_runtime::handle::remote::{RemoteClient, rejected, state_name};
 use holm_runtime::{Applied, Error, StateMachine};
+use holm_state::types::Types;
 use holm_state::{Queryable, codec};
+use known_types::KnownTypes;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use std::any::type_name;
 use std::fmt;
 use std::marker::PhantomData;
 use std::path::Path;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use transport::HttpTransport;
 
@@ -58,7 +61,9 @@ const TLS_LABELS: FileLabels = FileLabels { cert: "certificate", key: "key", ca:
 ///
 /// `Remote` sends its `STATE_VERSION` in the header `Holm-State-Version`, and the member encodes
 /// the response for it. An older build responds with `409 not upgraded` and the version that is
-/// `supported`, which costs a second request.
+/// `supported`, which costs a second request. The first request to a build with other types is
+/// repeated too, once `Remote` has compared them. If that build would misread the client, the call
+/// fails with the code `other state machine`, and has no effect.
 ///
 /// A command that a member finds malformed, too large or forbidden fails at once. After any other
 /// rejection, each remaining endpoint gets one attempt, because it may already know a new token or
@@ -72,6 +77,9 @@ const TLS_LABELS: FileLabels = FileLabels { cert: "certificate", key: "key", ca:
 pub struct Remote<S> {
     client: Arc<RemoteClient>,
     transport: Arc<HttpTransport>,
+    /// The types of commands and of queries, each traced at its first use.
+    command_types: Arc<OnceLock<KnownTypes>>,
+    query_types: Arc<OnceLock<KnownTypes>>,
     /// The endpoints as given, because their default scheme depends on `access`.
     endpoint_texts: Arc<[String]>,
     access: Arc<Access>,
@@ -100,6 +108,8 @@ impl<S: StateMachine> Remote<S> {
         Self {
             client: Arc::default(),
             transport: Arc::new(transport),
+            command_types: Arc::default(),
+            query_types: Arc::default(),
             endpoint_texts,
             access: Arc::default(),
             timeout: DEFAULT_TIMEOUT,
@@ -165,7 +175,9 @@ impl<S: StateMachine> Remote<S> {
     pub async fn propose(&self, command: S::Command) -> Result<Applied<S::Reply>, Error> {
         self.check_settings()?;
         let required_version = S::required_version(&command);
-        let call = Call::new::<S::Command>(&self.transport, S::STATE_VERSION, required_version);
+        let types = self.command_types.get_or_init(|| KnownTypes::new(Types::of_commands::<S>()));
+        let call =
+            Call::new::<S::Command>(&self.transport, types, S::STATE_VERSION, required_version);
         let command = encode("a command", command)?;
         let served = self.client.propose(&call, command, self.timeout).await;
         let served = served.map_err(|error| error.for_type(type_name::<S::Command>()))?;
@@ -186,7 +198,8 @@ impl<S: StateMachine> Remote<S> {
         S: Queryable,
     {
         self.check_settings()?;
-        let call = Call::new::<S::Query>(&self.transport, S::STATE_VERSION, 0);
+        let types = self.query_types.get_or_init(|| KnownTypes::new(Types::of_queries::<S>()));
+        let call = Call::new::<S::Query>(&self.transport, types, S::STATE_VERSION, 0);
         let query = encode("a query", query)?;
         let served = self.client.query(&call, query, self.timeout).await;
         let served = served.map_err(|error| error.for_type(type_name::<S::Query>()))?;
@@ -253,6 +266,8 @@ fn encode<T: Serialize + DeserializeOwned>(what: &'static str, value: T) -> Resu
 impl<S> Clone for Remote<S> {
     fn clone(&self) -> Self {
         Self {
+            command_types: Arc::clone(&self.command_types),
+            query_types: Arc::clone(&self.query_types),
             client: Arc::clone(&self.client),
             transport: Arc::clone(&self.transport),
             endpoint_texts: Arc::clone(&self.endpoint_texts),

@@ -4,6 +4,7 @@
 mod caller;
 mod errors;
 pub(super) mod format;
+mod served_types;
 mod strict_json;
 
 pub use caller::Caller;
@@ -27,7 +28,9 @@ use holm_runtime::handle::remote::{Served, SessionId, member};
 use holm_runtime::{Node, ProposeOptions, StateMachine};
 use holm_state::Queryable;
 use holm_state::codec::Layout;
+use holm_state::types::Types;
 use serde_json::json;
+use served_types::ServedTypes;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::pin::Pin;
 use std::sync::Arc;
@@ -66,8 +69,9 @@ pub(crate) struct Route {
 pub(crate) fn without_queries<S: StateMachine>(node: &Node<S>, filter: Filter<S>) -> Vec<Route> {
     let node = Arc::new(node.clone());
     let sessions: Handler = Arc::new(|app, input| Box::pin(open_session(app, input)));
+    let types = Arc::new(ServedTypes::new(&Types::of_commands::<S>()));
     let commands: Handler = Arc::new(move |app, input| {
-        Box::pin(propose(app, Arc::clone(&node), filter.clone(), input))
+        Box::pin(propose(app, Arc::clone(&node), Arc::clone(&types), filter.clone(), input))
     });
 
     vec![
@@ -85,8 +89,9 @@ pub(crate) fn with_queries<S: StateMachine + Queryable>(
 
     let node = Arc::new(node.clone());
     let running = Arc::new(AtomicU64::new(NO_QUERY));
+    let types = Arc::new(ServedTypes::new(&Types::of_queries::<S>()));
     let handler: Handler = Arc::new(move |app, input| {
-        Box::pin(query(app, Arc::clone(&node), Arc::clone(&running), input))
+        Box::pin(query(app, Arc::clone(&node), Arc::clone(&types), Arc::clone(&running), input))
     });
     routes.push(Route { path: QUERIES_PATH, handler });
     routes
@@ -210,6 +215,7 @@ async fn open_session(app: App, input: Input) -> Result<Response, Problem> {
 async fn propose<S: StateMachine>(
     app: App,
     node: Arc<Node<S>>,
+    types: Arc<ServedTypes>,
     filter: Filter<S>,
     input: Input,
 ) -> Result<Response, Problem> {
@@ -224,6 +230,7 @@ async fn propose<S: StateMachine>(
         return Err(Problem::bad_request(detail, "use only one of them"));
     }
 
+    types.check(&input.headers)?;
     let layout = client_layout(&app, &input, encoding)?;
     let mut command: S::Command = layout.run(|| encoding.decode("command", &input.body))?;
     if let Some(is_allowed) = filter
@@ -251,6 +258,7 @@ async fn propose<S: StateMachine>(
 async fn query<S: StateMachine + Queryable>(
     app: App,
     node: Arc<Node<S>>,
+    types: Arc<ServedTypes>,
     running: Arc<AtomicU64>,
     input: Input,
 ) -> Result<Response, Problem> {
@@ -264,6 +272,7 @@ async fn query<S: StateMachine + Queryable>(
     let encoding = Encoding::parse(&params)?;
     let history = format::history(&params)?;
     let timeout = params.timeout()?;
+    types.check(&input.headers)?;
     let layout = client_layout(&app, &input, encoding)?;
     let query: S::Query = layout.run(|| encoding.decode("query", &input.body))?;
 

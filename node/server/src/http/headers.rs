@@ -5,7 +5,7 @@
 
 use super::IDEMPOTENCY_HEADER;
 use crate::web::access::{PresentedToken, hash_bearer};
-use crate::web::commands::STATE_VERSION_HEADER;
+use crate::web::commands::{STATE_VERSION_HEADER, TYPES_HEADER};
 use axum::extract::FromRequestParts;
 use axum::http::request::Parts;
 use axum::http::{HeaderMap, HeaderValue};
@@ -29,10 +29,11 @@ pub(crate) enum Header {
     /// CORS preflight request, which no member approves.
     HolmPage,
     StateVersion,
+    Types,
 }
 
 impl Header {
-    const ALL: [Self; 12] = [
+    const ALL: [Self; 13] = [
         Self::Host,
         Self::Authorization,
         Self::IdempotencyKey,
@@ -45,6 +46,7 @@ impl Header {
         Self::SecFetchSite,
         Self::HolmPage,
         Self::StateVersion,
+        Self::Types,
     ];
 
     /// Returns the common header with this name, in any case.
@@ -66,6 +68,7 @@ impl Header {
             Self::SecFetchSite => "sec-fetch-site",
             Self::HolmPage => "holm-page",
             Self::StateVersion => STATE_VERSION_HEADER,
+            Self::Types => TYPES_HEADER,
         }
     }
 }

@@ -10,6 +10,7 @@ use bytes::Bytes;
 use holm_raft_core::Index;
 use holm_runtime::handle::remote::{HistoryId, Served};
 use holm_state::codec;
+use holm_state::types::Types;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -20,6 +21,10 @@ pub(crate) const PATHS: [&str; 3] = [SESSIONS_PATH, COMMANDS_PATH, QUERIES_PATH]
 
 /// The state version for which a body in postcard and its response are encoded.
 pub(crate) const STATE_VERSION_HEADER: &str = "holm-state-version";
+
+/// The digests of the types that a client has found compatible with its own, separated by commas.
+/// A member with other types refuses the request, and sends its types in the field `types`.
+pub(crate) const TYPES_HEADER: &str = "holm-types";
 
 pub(crate) const SESSION_EXPIRED: &str = "session expired";
 pub(crate) const NOT_UPGRADED: &str = "not upgraded";
@@ -37,6 +42,11 @@ const INITIAL_CAPACITY: usize = 64;
 /// Identifies a query's body in a probe. A collision only delays the client's failover.
 pub(crate) fn query_checksum(body: &[u8]) -> u64 {
     crc32fast::hash(body).into()
+}
+
+/// Returns the entry for `types` in the [`TYPES_HEADER`].
+pub(crate) fn types_digest(types: &Types) -> String {
+    format!("{:016x}", types.digest())
 }
 
 pub(crate) fn encode_response(

@@ -24,6 +24,11 @@ const CONFIRMATIONS: usize = 32;
 /// Above this size, a varying encoding hardly repeats itself, and one copy suffices.
 const SMALL_BYTES_MAX: u64 = 1 << 20;
 
+/// Returns the number of further copies that must agree, for an encoding of `length` bytes.
+pub(crate) const fn confirmations(length: u64) -> usize {
+    if length <= SMALL_BYTES_MAX { CONFIRMATIONS } else { 1 }
+}
+
 /// Checks that `bytes`, the encoding of `value`, decodes as the same value. Bytes may be left over.
 pub fn check<T: Serialize + DeserializeOwned>(value: &T, bytes: &[u8]) -> Result<(), String> {
     const UNVERSIONED: u32 = 0;
@@ -163,7 +168,7 @@ impl Expected {
 
         // A field that differs between two copies is encoded with a nonce, the time or the order of
         // a hash map, so its difference from the original proves nothing.
-        let mut confirmations = if length <= SMALL_BYTES_MAX { CONFIRMATIONS } else { 1 };
+        let mut confirmations = confirmations(length);
         while !altered.is_empty() && confirmations > 0 {
             drop(copy);
             copy = decode()?;

@@ -4,6 +4,7 @@
 use super::fields::Field;
 use super::{Digest, ELEMENT_SEED, StateHasher, complexity, is_type_named, mix};
 use serde::ser::{self, Serialize, Serializer};
+use std::any::type_name;
 use xxhash_rust::xxh64::xxh64;
 
 // The variant numbers of an `Option`, as in postcard.
@@ -81,16 +82,13 @@ impl<'a> Serializer for &'a mut StateHasher {
 
     scalars! {
         serialize_bool(bool) => u64::from;
-        serialize_char(char) => u64::from;
         serialize_u16(u16) => u64::from;
         serialize_u32(u32) => u64::from;
         serialize_u64(u64) => u64::from;
-        serialize_u128(u128) => |value: u128| xxh64(&value.to_le_bytes(), 0);
         serialize_i8(i8) => signed;
         serialize_i16(i16) => signed;
         serialize_i32(i32) => signed;
         serialize_i64(i64) => signed;
-        serialize_i128(i128) => |value: i128| xxh64(&value.to_le_bytes(), 0);
         // The bits of a NaN depend on the processor.
         serialize_f64(f64) => |value: f64| if value.is_nan() { u64::MAX } else { value.to_bits() };
     }
@@ -103,6 +101,23 @@ impl<'a> Serializer for &'a mut StateHasher {
     #[inline]
     fn serialize_f32(self, value: f32) -> Done {
         self.serialize_f64(value.into())
+    }
+
+    fn serialize_char(self, value: char) -> Done {
+        if self.is_stamp {
+            return self.serialize_str(value.encode_utf8(&mut [0; size_of::<char>()]));
+        }
+        self.serialize_u32(value.into())
+    }
+
+    fn serialize_u128(self, value: u128) -> Done {
+        let narrow = u64::try_from(value).ok().filter(|_| self.is_stamp);
+        self.serialize_u64(narrow.unwrap_or_else(|| xxh64(&value.to_le_bytes(), 0)))
+    }
+
+    fn serialize_i128(self, value: i128) -> Done {
+        let narrow = i64::try_from(value).ok().filter(|_| self.is_stamp).map(signed);
+        self.serialize_u64(narrow.unwrap_or_else(|| xxh64(&value.to_le_bytes(), 0)))
     }
 
     #[inline]
@@ -167,7 +182,15 @@ impl<'a> Serializer for &'a mut StateHasher {
 
     /// Hashes a sequence in order, or a hash set regardless of its random order.
     fn collect_seq<I: IntoIterator<Item: Serialize>>(self, elements: I) -> Done {
-        let is_set = is_type_named::<I>("HashSet");
+        let is_set =
+            is_type_named::<I>("HashSet") || (self.is_stamp && is_type_named::<I>("BTreeSet"));
+
+        if self.is_stamp && !is_set && ["u8", "&u8"].contains(&type_name::<I::Item>()) {
+            let append = |bytes, byte| postcard::to_extend(&byte, bytes);
+            let bytes = elements.into_iter().try_fold(Vec::new(), append);
+            return self.serialize_bytes(&bytes.map_err(<Error as ser::Error>::custom)?);
+        }
+
         let mut collection = self.collection(if is_set { Digest::insert } else { Digest::append });
         for element in elements {
             collection.add(&element)?;
@@ -201,7 +224,9 @@ impl<'a> Serializer for &'a mut StateHasher {
     #[inline]
     fn serialize_struct(self, name: &'static str, fields: usize) -> Result<Self, Error> {
         // The name and the field count are not hashed. They only reveal differing builds.
-        self.structs.insert((name, fields));
+        if !self.is_stamp {
+            self.structs.insert((name, fields));
+        }
         self.begin_fields(name, fields);
         Ok(self)
     }

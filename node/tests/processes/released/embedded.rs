@@ -61,7 +61,7 @@ impl From<String> for Order {
     }
 }
 
-#[derive(Debug, PartialEq, Deserialize)]
+#[derive(Debug, PartialEq, Serialize, Deserialize)]
 struct Login {
     user: String,
     #[serde(with = "Since::<1>")]

@@ -59,6 +59,7 @@ pub(crate) fn has_cause(member: u64, problem: &StateProblem) -> bool {
                 || StateFaults::with(|faults| faults.edited.contains(&member))
         }
         StateProblem::DatabaseLost => had(LoseDatabase),
+        StateProblem::Diverged { .. } => false,
         _ => had(FailSave) || had(HangSave) || had_disk_fault(),
     }
 }

@@ -7,7 +7,7 @@ use crate::node_sim::checkers::{
 use crate::node_sim::context::activity::{self, Activity};
 use crate::node_sim::context::conditions::uses_store;
 use crate::node_sim::context::disturbances::Disturbances;
-use crate::node_sim::context::findings::count_event;
+use crate::node_sim::context::findings::{count_event, report};
 use crate::node_sim::context::running::current_member;
 use crate::node_sim::context::{cluster, configurations};
 use crate::node_sim::workloads::{rewinds, store};
@@ -35,6 +35,9 @@ pub(super) fn observe(probe: Probe<'_>) {
             witness::check_sent(message);
             power_cuts::record_sent(message);
             cluster::record_sent(message);
+        }
+        Probe::StateDiverged => {
+            report!("a right member raises no alarm", "member {} has diverged", current_member());
         }
         Probe::Received(message) => cluster::record_received(message),
         Probe::Iteration { member, status, applied, newest: (index, configuration) } => {

@@ -1,6 +1,6 @@
-//! The plans of runs that consist of a single scenario, and measure how the cluster degrades.
+//! The plans of runs that consist of a single scenario.
 //!
-//! Bounds on rates and times hold only without other faults, so these runs have no random faults,
+//! Bounds on rates and times hold only without other faults, so these plans have no random faults,
 //! no lowered limits and no scheduled requests.
 
 use super::topologies::Shape;
@@ -19,6 +19,8 @@ pub(crate) enum Scenario {
     SlowDisks,
     /// Clients saturate a cluster whose members have different links and disks.
     Throughput,
+    /// Members restart with edited builds, and one may diverge. The seed decides the faults.
+    Edits,
 }
 
 // A saved schedule may have the last word.
@@ -26,6 +28,7 @@ words!(Scenario {
     "mixed" => Scenario::Mixed,
     "slow-disks" => Scenario::SlowDisks,
     "throughput" => Scenario::Throughput,
+    "edits" => Scenario::Edits,
     "disk-slows-down" => Scenario::SlowDisks,
 });
 
@@ -33,8 +36,10 @@ words!(Scenario {
 /// scenarios that close a mixed run.
 const SEED_PERIOD: u64 = 13;
 /// The scenarios take turns, so that a short sweep has all of them. Repetitions are weights.
-const ROTATION: [Scenario; 4] =
-    [Scenario::SlowDisks, Scenario::SlowDisks, Scenario::SlowDisks, Scenario::Throughput];
+const ROTATION: [Scenario; 5] = {
+    use Scenario::{Edits, SlowDisks, Throughput};
+    [SlowDisks, Edits, SlowDisks, Throughput, Edits]
+};
 
 const MINUTE: u64 = 60 * SECOND;
 const SLOW_SYNC_MILLIS: [u64; 5] = [100, 300, 800, 1_000, 1_000];
@@ -64,6 +69,10 @@ impl Plan {
             Scenario::Mixed => unreachable!("the rotation has no mixed plans"),
             Scenario::SlowDisks => plan.prepare_slow_disks(random),
             Scenario::Throughput => plan.prepare_throughput(random),
+            Scenario::Edits => {
+                let members = random.pick(&[1, 2, 3, 3, 3, 4, 5]);
+                plan.place_members(members, Shape::OneIsland, random);
+            }
         }
         plan
     }

@@ -1,5 +1,6 @@
 //! Checks the constraints that span several lines of a schedule.
 
+use super::Scenario;
 use super::Voters;
 use super::call::{Call, CallKind, REPETITIONS_MAX};
 use super::settings::FAULTS_END_MAX;
@@ -76,6 +77,7 @@ impl Plan {
         let settings = &self.settings;
         let has_too_many_voters =
             matches!(settings.voters, Voters::First(count) if count > settings.members);
+        let needs_slow_sync = !matches!(settings.scenario, Scenario::Mixed | Scenario::Edits);
         let is_ordinary = self.is_mixed() && settings.mode == Mode::Within;
         let ordinary = "the default `mode` and `scenario`";
         let has_small_segments = settings.segment_bytes < WIDE_AREA_SEGMENT_BYTES_MIN;
@@ -85,7 +87,7 @@ impl Plan {
             ("relays_alter", settings.relays_alter > 0 && !settings.encrypted, "encrypted links"),
             ("wide_area", settings.wide_area && has_small_segments, "`set segment_bytes 128KiB`"),
             ("slow_sync", settings.slow_sync > 0 && self.is_mixed(), "a `scenario`"),
-            ("scenario", settings.slow_sync == 0 && !self.is_mixed(), "a `slow_sync` above zero"),
+            ("scenario", settings.slow_sync == 0 && needs_slow_sync, "a `slow_sync` above zero"),
             ("faulty_call", settings.faulty_call > 0 && has_no_call_fault, "a `call_fault`"),
             ("call_fault", !has_no_call_fault && !is_ordinary, ordinary),
             ("related_limits", settings.related_limits && !is_ordinary, ordinary),

@@ -9,16 +9,19 @@ use crate::common::schedule::Class;
 use crate::node_sim::context::findings::{has_violation, now, report, trace_note};
 use crate::node_sim::schedule::{Place, Quality, streams};
 use holm_runtime::topology::Topology;
-use holm_runtime::{Config, Environment, Node, OpenError, Secret, Start, StateMachine, Stop};
+use holm_runtime::{
+    Config, Environment, Node, OpenError, Secret, Start, StateMachine, StateProblem, Stop,
+};
 use std::cell::RefCell;
 use std::ops::RangeInclusive;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
+const DIVERGENCE_POLL_INTERVAL: Duration = Duration::from_millis(100);
 const RESTART_DELAY: Duration = Duration::from_millis(100);
 const CLOCK_JUMPS_MS: [u64; 3] = [5, 50, 500];
 
@@ -55,21 +58,25 @@ impl Machine {
     /// # Errors
     /// Fails like [`Node::open_with`]. Return the error from the service: the simulator restarts
     /// the service if the error is an expected result of a power cut, and fails the seed otherwise.
-    pub async fn open<M: StateMachine>(self, state: M) -> Result<Node<M>, OpenError> {
-        let result = Node::open_with(self.config, self.edges, state).await;
-        match &result {
-            Ok(node) => {
-                self.state.is_formed.store(true, Ordering::Relaxed);
+    pub async fn open<M: StateMachine>(mut self, state: M) -> Result<Node<M>, OpenError> {
+        let node = self.open_unwatched(state).await?;
+        tokio::spawn(watch(self.id, node.clone()));
+        Ok(node)
+    }
 
-                let id = self.id;
-                let node = node.clone();
-                tokio::spawn(async move {
-                    let stop = node.stopped().await;
-                    if !matches!(stop, Stop::Shutdown) {
-                        report!("no member stops by itself", "machine {id}: {stop}");
-                    }
-                });
-            }
+    /// Like [`open`](Self::open), but the node may stop or diverge.
+    pub(crate) async fn open_unwatched<M: StateMachine>(
+        &mut self,
+        state: M,
+    ) -> Result<Node<M>, OpenError> {
+        let mut config = self.config.clone();
+        if self.state.is_formed.load(Ordering::Relaxed) {
+            config.start = Start::Join;
+        }
+
+        let result = Node::open_with(config, self.edges.clone(), state).await;
+        match &result {
+            Ok(_) => self.state.is_formed.store(true, Ordering::Relaxed),
             // An earlier start formed the cluster, but lost power before `open` returned, so this
             // start's bootstrap found the storage in use. Request a restart, which will join
             // instead.
@@ -80,6 +87,22 @@ impl Machine {
             Err(_) => {}
         }
         result
+    }
+}
+
+/// Reports a violation if the node of machine `id` diverges, or stops by itself.
+async fn watch<M: StateMachine>(id: u64, node: Node<M>) {
+    let stop = loop {
+        if let Ok(stop) = timeout(DIVERGENCE_POLL_INTERVAL, node.stopped()).await {
+            break stop;
+        }
+        if let Some(problem @ StateProblem::Diverged { .. }) = node.state_problem() {
+            report!("state machine safety", "machine {id}: {problem}");
+        }
+    };
+
+    if !matches!(stop, Stop::Shutdown) {
+        report!("no member stops by itself", "machine {id}: {stop}");
     }
 }
 
@@ -262,7 +285,7 @@ impl<H: Clone + Send + 'static> FaultInjector<H> {
             match random.pick(&self.classes) {
                 Class::Link => {
                     let mut others = self.machines.others(machine);
-                    if random.one_in(2) {
+                    if random.one_in(2) && !others.is_empty() {
                         others = vec![random.pick(&others)];
                     }
                     self.machines.cut_off(machine, &others, duration).await;

@@ -8,7 +8,7 @@ use crate::cluster::capabilities::{
     AgedConfirmation, Capabilities, MemberSupport, Presence, Survey,
 };
 use crate::cluster::member_info::MemberInfo;
-use crate::messages::identity::{Identity, MachineName};
+use crate::messages::identity::{Identity, MachineName, Mismatch};
 use crate::messages::maintenance::encode_capabilities;
 use bytes::Bytes;
 use holm_raft_core::{Configuration, Incarnation, MemberId, MemberRole, NodeId, bug};
@@ -42,6 +42,8 @@ struct Connection {
     confirmed: Option<(MemberId, Capabilities)>,
     /// `None` for a witness.
     identity: Option<Identity>,
+    /// The reason why the peer's state machine can't share a log with this member's.
+    mismatch: Option<Mismatch>,
     /// Whether to query the peer although it has responded.
     needs_refresh: bool,
     since_ms: u64,
@@ -73,7 +75,7 @@ impl CapabilityTable {
 
     /// Returns the capabilities that `member` has last confirmed with this state machine.
     pub(crate) fn last_confirmed(&self, member: MemberId) -> Option<Capabilities> {
-        if self.other_state_machine(member.node).is_some() {
+        if self.mismatch(member.node).is_some() {
             return None;
         }
 
@@ -96,10 +98,8 @@ impl CapabilityTable {
     /// Whether `node` must take no part in this log, because of its release or its state machine.
     pub(crate) fn is_refused(&self, node: NodeId) -> bool {
         let Some(connection) = self.connections.get(&node) else { return false };
-        let identity = connection.identity.as_ref();
-
         connection.confirmed.is_some_and(|(_, peer)| peer.is_too_old())
-            || identity.is_some_and(|identity| !identity.machine.matches(&self.machine))
+            || connection.mismatch.is_some()
     }
 
     pub(crate) fn identity(&self, node: NodeId) -> Option<&Identity> {
@@ -112,16 +112,26 @@ impl CapabilityTable {
             .filter_map(|(node, connection)| Some((*node, connection.identity.as_ref()?)))
     }
 
-    /// Returns the state machine of `node`, if that can't share a log with this member's.
-    pub(crate) fn other_state_machine(&self, node: NodeId) -> Option<&MachineName> {
-        Some(&self.identity(node)?.machine).filter(|machine| !machine.matches(&self.machine))
+    /// Returns the identities of the peers that may share a log with this member.
+    pub(crate) fn matching_identities(&self) -> impl Iterator<Item = &Identity> {
+        let matching = self.connections.values().filter(|connection| connection.mismatch.is_none());
+        matching.filter_map(|connection| connection.identity.as_ref())
+    }
+
+    /// Returns the reason, if any, why the state machine of `node` can't share this member's log.
+    pub(crate) fn mismatch(&self, node: NodeId) -> Option<&Mismatch> {
+        self.connections.get(&node)?.mismatch.as_ref()
     }
 
     /// Explains why `node` is refused, if it runs another state machine.
     pub(crate) fn describe_mismatch(&self, node: NodeId) -> Option<String> {
-        let other = self.other_state_machine(node)?;
-        let own = &self.machine;
-        Some(format!("it runs {other}, not {own}; run the same program on all data members"))
+        let (other, own) = (&self.identity(node)?.machine, &self.machine);
+        Some(match self.mismatch(node)? {
+            Mismatch::Name => {
+                format!("it runs {other}, not {own}; run the same program on all data members")
+            }
+            Mismatch::Types(edits) => format!("this build would misread its data: {edits}"),
+        })
     }
 
     /// Records the state machine and initial data (`identity`) that `node` has stated in response
@@ -134,7 +144,8 @@ impl CapabilityTable {
         if let Some(connection) = self.connections.get_mut(&node)
             && connection.since_ms <= sent_ms
         {
-            let is_other_program = !identity.machine.matches(&self.machine);
+            connection.mismatch = self.machine.check(&identity.machine).err();
+            let is_other_program = connection.mismatch.is_some();
             connection.needs_refresh =
                 !identity.is_established && (identity.initial.is_some() || is_other_program);
             connection.identity = Some(identity);

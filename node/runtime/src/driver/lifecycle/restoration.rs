@@ -12,7 +12,7 @@ use crate::config::environment::Environment;
 use crate::config::stop::Stop;
 use crate::driver::context::Context;
 use crate::driver::machine::snapshots::SnapshotManager;
-use crate::messages::identity::MachineName;
+use crate::messages::identity::{MachineName, Mismatch};
 use crate::messages::origin::{Fingerprint, Origin};
 use crate::storage::index_jump::clock_warning;
 use crate::storage::member_files::{MemberFiles, Update};
@@ -70,13 +70,19 @@ impl Restoration {
     /// Refuses a program that runs another state machine than the staged backup names.
     pub(crate) fn check_machine(&self, own: &MachineName) -> Result<(), OpenError> {
         let Some(staged) = &self.staged else { return Ok(()) };
-        match staged.backup.header().machine() {
-            Some(other) if !other.matches(own) => Err(OpenError::State(format!(
-                "the staged data belongs to {other}, but the program runs {own}; start the \
-                 cluster's own program, or stage other data"
-            ))),
-            _ => Ok(()),
-        }
+        let Some(other) = staged.backup.header().machine() else { return Ok(()) };
+
+        own.check(other).map_err(|mismatch| {
+            OpenError::State(match mismatch {
+                Mismatch::Name => format!(
+                    "the staged data belongs to {other}, but the program runs {own}; start the \
+                     cluster's own program, or stage other data"
+                ),
+                Mismatch::Types(edits) => {
+                    format!("this build would misread the staged data: {edits}")
+                }
+            })
+        })
     }
 
     pub(super) fn backup(&self) -> Option<Fingerprint> {

@@ -3,6 +3,7 @@
 
 use crate::config::stop::Stop;
 use crate::driver::context::{Context, DiskEvent};
+use crate::messages::stamp::Stamp;
 use crate::storage::is_disk_full;
 use holm_raft_core::{EntryId, Index, bug};
 use holm_wal::{CommitHint, Job};
@@ -31,6 +32,12 @@ pub(super) struct CommitHintWriter {
     syncing_index: Option<Index>,
     /// The earliest clock reading for the next sync.
     next_sync_ms: u64,
+    /// A stamp that is yet to be written.
+    stamp: Option<(EntryId, [u8; CommitHint::STAMP_BYTES])>,
+    /// Whether a stamp is about to be written, which the next sync should cover.
+    pub(super) expects_stamp: bool,
+    /// The clock reading since which an entry is committed that no sync covers.
+    outdated_since_ms: Option<u64>,
 }
 
 impl CommitHintWriter {
@@ -42,6 +49,9 @@ impl CommitHintWriter {
             synced_index: Index(0),
             syncing_index: None,
             next_sync_ms: 0,
+            stamp: None,
+            expects_stamp: false,
+            outdated_since_ms: None,
         }
     }
 
@@ -75,20 +85,34 @@ impl CommitHintWriter {
         // A witness has no state that could go back.
         let is_needed =
             self.synced_index < committed && self.syncing_index.is_none() && !cx.is_witness;
-        is_needed.then(|| self.next_sync_ms.saturating_sub(cx.env.clock.now()))
+
+        // A stamp that missed the sync would cost another write of the same block.
+        let waiting_since_ms = self.outdated_since_ms.filter(|_| self.expects_stamp);
+        let stamp_due_ms = waiting_since_ms.map_or(0, |since_ms| since_ms + SYNC_INTERVAL_MS);
+        is_needed.then(|| self.next_sync_ms.max(stamp_due_ms).saturating_sub(cx.env.clock.now()))
+    }
+
+    /// Prepares the write of `stamp`, whose entry is `entry`.
+    pub(super) fn add_stamp(&mut self, entry: EntryId, stamp: &Stamp) {
+        let mut data = [0; CommitHint::STAMP_BYTES];
+        postcard::to_slice(stamp, &mut data).expect("a stamp has a few numbers");
+        self.stamp = Some((entry, data));
     }
 
     /// Makes `last` durable as the hint. The sync is a job of its own, so no write waits for it.
     pub(super) fn sync_if_due(&mut self, cx: &Context, last: EntryId) {
+        if last.index > self.syncing_index.unwrap_or(self.synced_index) {
+            self.outdated_since_ms.get_or_insert_with(|| cx.env.clock.now());
+        }
+
         match self.ms_until_sync(cx, last.index) {
             None => {}
             Some(0) => {
+                self.outdated_since_ms = None;
                 self.hinted_index = last.index;
                 self.syncing_index = Some(last.index);
                 self.next_sync_ms = cx.env.clock.now() + SYNC_INTERVAL_MS;
-                cx.env
-                    .disk
-                    .run(self.hint.durable_job(last), cx.disk_callback(DiskEvent::HintSynced));
+                cx.env.disk.run(self.durable_job(last), cx.disk_callback(DiskEvent::HintSynced));
             }
             Some(delay_ms) => cx.schedule.wake_after(delay_ms),
         }
@@ -110,9 +134,23 @@ impl CommitHintWriter {
         Ok(())
     }
 
+    /// Writes a stamp that no sync has taken along.
+    pub(super) fn write_stamp(&mut self, cx: &Context) {
+        if let Some((entry, data)) = self.stamp.take() {
+            cx.env.disk.run(self.hint.stamp_job(entry, data), Box::new(drop));
+        }
+    }
+
     /// Syncs `last` and the log's sync point for a member that stops, whatever the rate.
-    pub(super) fn sync_finally(&self, cx: &Context, last: EntryId) {
-        cx.env.disk.run(self.hint.durable_job(last), Box::new(drop));
+    pub(super) fn sync_finally(&mut self, cx: &Context, last: EntryId) {
+        cx.env.disk.run(self.durable_job(last), Box::new(drop));
+    }
+
+    /// Returns a job that writes any new stamp, and makes it durable together with `last`.
+    fn durable_job(&mut self, last: EntryId) -> Job {
+        let stamp = self.stamp.take().map(|(entry, data)| self.hint.stamp_job(entry, data));
+        let sync = self.hint.durable_job(last);
+        Box::new(move || stamp.map_or(Ok(()), |write| write()).and_then(|()| sync()))
     }
 }
 

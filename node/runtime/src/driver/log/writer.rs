@@ -12,6 +12,7 @@ use crate::config::stop::Stop;
 use crate::driver::context::{Context, DiskEvent};
 use crate::health::status::{DiskState, DiskStatus};
 use crate::messages::control::{ControlMessage, RepairOffer};
+use crate::messages::stamp::Stamp;
 use crate::storage::promise::PromiseRecord;
 use holm_raft_core::limit::{self, Limit};
 use holm_raft_core::probe::{self, Probe};
@@ -278,6 +279,20 @@ impl LogWriter {
         if let Some(last) = self.entry_id(committed) {
             self.commit_hints.sync_if_due(cx, last);
         }
+        self.commit_hints.write_stamp(cx);
+    }
+
+    /// Stores `stamp` at the next call of `sync_commit_hint` or `close`, unless its entry is
+    /// compacted.
+    pub(crate) fn add_stamp(&mut self, stamp: &Stamp) {
+        if let Some(entry) = self.entry_id(Index(stamp.index)) {
+            self.commit_hints.add_stamp(entry, stamp);
+        }
+    }
+
+    /// States whether a stamp is about to be added, for which the commit hint's sync then waits.
+    pub(crate) const fn expect_stamp(&mut self, is_expected: bool) {
+        self.commit_hints.expects_stamp = is_expected;
     }
 
     pub(crate) fn time_until_hint_sync(&self, cx: &Context, committed: Index) -> Option<Duration> {
@@ -290,8 +305,9 @@ impl LogWriter {
 
     /// Makes the commit hint and the sync point durable in the background, so that they cover all
     /// acknowledged writes even if the power fails after the member has stopped.
-    pub(crate) fn close(&self, cx: &Context, committed: Index) {
-        self.commit_hints.sync_finally(cx, self.entry_id(committed).unwrap_or_default());
+    pub(crate) fn close(&mut self, cx: &Context, committed: Index) {
+        let last = self.entry_id(committed).unwrap_or_default();
+        self.commit_hints.sync_finally(cx, last);
     }
 
     /// Returns a disk job that saves `committed` as the commit hint, from which a restart learns

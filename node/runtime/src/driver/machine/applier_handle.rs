@@ -4,6 +4,7 @@
 //! committed entries to that task, each command with the response channel of its local caller, and
 //! tracks the applier's progress. The number of bytes in flight is bounded.
 
+use super::stamper::Stamper;
 use crate::config::environment::Clock;
 use crate::config::metrics::MetricsRecorder;
 use crate::config::stop::Stop;
@@ -11,9 +12,11 @@ use crate::driver::context::Context;
 use crate::driver::log::writer::LogWriter;
 use crate::messages::identity::Contents;
 use crate::state::applier::{
-    AnyReplica, ApplierShared, Batch, Channels, CommittedCommand, Report, StateCopy, Work,
+    AnyReplica, ApplierShared, ApplierTask, Batch, Channels, CommittedCommand, Report, StateCopy,
+    Work,
 };
 use crate::state::envelope::{Body, Dedup, Envelope};
+use crate::state::replica::stamps::{Hashed, ReplayCheck, StampRequest};
 use crate::state::reply::{Proposer, ReadAttempt, Watcher};
 use crate::state::system::Command;
 use holm_raft_core::limit::{self, Limit};
@@ -25,7 +28,6 @@ use holm_wal::Snapshot;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use tokio::sync::{mpsc, oneshot};
-use tokio::task::JoinHandle;
 
 /// The maximum number of bytes that were sent to the applier and are not applied yet. The last
 /// batch may exceed this limit.
@@ -76,6 +78,8 @@ pub(crate) struct ApplierHandle {
     hold: Option<Hold>,
     /// The database's last entry, while the replay up to it may still fail for lack of a receipt.
     uncertain_replay_end: Option<Index>,
+    /// The entry at which the replay is compared with the previous run, or 0.
+    checked_at: Index,
     /// The number of work items that were sent, and that number before the latest snapshot.
     work_count: AtomicU64,
     work_before_restore: Option<u64>,
@@ -89,6 +93,8 @@ pub(crate) struct ApplierHandle {
     /// The term of the last entry that was sent to the applier, or 0 if none was sent since the
     /// process started.
     sent_term: Term,
+    /// The log time of that entry, or 0 likewise.
+    sent_time: LogTime,
     /// The index of the last applied entry.
     applied: Index,
     /// The first entry since the start of the process that calls the state machine.
@@ -99,7 +105,7 @@ pub(crate) struct ApplierHandle {
     bytes_since_snapshot: u64,
     work: mpsc::UnboundedSender<Work>,
     shared: ApplierShared,
-    task: JoinHandle<()>,
+    task: ApplierTask,
 }
 
 impl ApplierHandle {
@@ -126,12 +132,14 @@ impl ApplierHandle {
             state_kind,
             hold: None,
             uncertain_replay_end: None,
+            checked_at: Index(0),
             work_count: AtomicU64::new(0),
             work_before_restore: None,
             committed: applied,
             read_floor,
             sent: applied,
             sent_term: Term(0),
+            sent_time: LogTime(0),
             applied,
             first_use: None,
             in_flight_bytes: 0,
@@ -167,6 +175,32 @@ impl ApplierHandle {
 
     pub(crate) const fn uncertain_replay_end(&self) -> Option<Index> {
         self.uncertain_replay_end
+    }
+
+    /// Whether a member that has just started passes through the state at `index` before it serves
+    /// any read.
+    pub(crate) fn will_replay(&self, index: Index) -> bool {
+        self.hold.is_none() && (self.applied..=self.read_floor).contains(&index)
+    }
+
+    /// Has the applier compare its replay with a stamp. Until then, it gets no work that needs the
+    /// state.
+    pub(crate) fn check_replay(&mut self, check: ReplayCheck) {
+        self.checked_at = Index(check.stamp.index);
+        self.send(Work::CheckReplay(Box::new(check)));
+    }
+
+    /// Whether the entries that were sent so far may turn out to give no state, or a wrong one.
+    pub(crate) fn is_replay_uncertain(&self) -> bool {
+        self.uncertain_replay_end.is_some() || self.sent < self.checked_at
+    }
+
+    pub(crate) fn stamp(&self, request: StampRequest) {
+        self.send(Work::Stamp(request));
+    }
+
+    pub(crate) fn poll_watchers(&self) {
+        self.send(Work::PollWatchers);
     }
 
     /// Treats the database as lost, unless the leader's snapshot is already about to replace it.
@@ -274,8 +308,10 @@ impl ApplierHandle {
     /// entries then count as committed and as sent to the applier.
     pub(crate) fn restore(&mut self, snapshot: Snapshot) {
         self.sent = snapshot.meta.last.index;
+        self.sent_time = snapshot.meta.time;
         self.hold = None;
         self.uncertain_replay_end = None;
+        self.checked_at = Index(0);
         self.committed = self.committed.max(self.sent);
         self.work_before_restore = Some(self.work_count.load(Ordering::Relaxed));
 
@@ -308,12 +344,14 @@ impl ApplierHandle {
         Stop::Fault(format!("the state machine panicked{location}; see its message"))
     }
 
-    /// Stops the applier task: discards queued work, and waits for the work in progress.
-    pub(crate) async fn stop(self) {
+    /// Stops the applier task: discards queued work, and waits for the work in progress. Returns
+    /// the hash of its last state, if the member `needs_last_stamp`.
+    pub(crate) async fn stop(self, needs_last_stamp: bool) -> Option<Hashed> {
+        self.shared.needs_last_stamp.store(needs_last_stamp, Ordering::Relaxed);
         self.shared.stopping.store(true, Ordering::Relaxed);
         drop(self.work);
         // The panic hook has already reported any panic.
-        let _ = self.task.await;
+        self.task.await.ok()?
     }
 
     /// The highest index that is known to be committed and is durable on this member.
@@ -323,8 +361,8 @@ impl ApplierHandle {
 
     /// The index of the last entry that was sent to the applier, which any further work will thus
     /// find applied. It is 0 during a replay that may fail.
-    pub(crate) const fn sent(&self) -> Index {
-        if self.uncertain_replay_end.is_some() { Index(0) } else { self.sent }
+    pub(crate) fn sent(&self) -> Index {
+        if self.is_replay_uncertain() { Index(0) } else { self.sent }
     }
 
     /// The index of the last applied entry.
@@ -369,6 +407,7 @@ impl ApplierHandle {
         cx: &Context,
         log: &mut LogWriter,
         pending: &mut impl PendingProposals,
+        stamper: &mut Stamper,
     ) -> Result<(), Stop> {
         let last = self.uncertain_replay_end.map_or(self.committed, |end| end.min(self.committed));
         while self.sent < last
@@ -376,8 +415,18 @@ impl ApplierHandle {
             && !limit::is_reached(Limit::ApplierBytes, self.in_flight_bytes, IN_FLIGHT_BYTES_MAX)
         {
             let range = self.sent.next()..=last;
-            let entries =
+            let mut entries =
                 log.read_entries(range, limit::value(Limit::ApplyBatchBytes, BATCH_BYTES_MAX))?;
+
+            // A database can be hashed only between two batches.
+            if let Some(count) = stamper.find_window_end(cx, self.sent_time, &entries) {
+                let next_window = entries.split_off(count);
+                if count > 0 {
+                    self.apply_batch(cx, pending, entries)?;
+                }
+                self.stamp(stamper.start_at_window_end(cx, self.sent));
+                entries = next_window;
+            }
 
             // This call advances `self.sent` and adds to `self.in_flight_bytes`.
             self.apply_batch(cx, pending, entries)?;
@@ -412,6 +461,7 @@ impl ApplierHandle {
             batch.to = entry.id;
             batch.time = entry.time;
             self.sent = index;
+            self.sent_time = entry.time;
 
             if entry.id.term > self.sent_term {
                 self.sent_term = entry.id.term;

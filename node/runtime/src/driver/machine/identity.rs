@@ -26,7 +26,7 @@ use crate::config::Config;
 use crate::config::stop::Stop;
 use crate::driver::context::Context;
 use crate::driver::context::start_policy::UnknownDatabase;
-use crate::messages::identity::{Comparison, Contents, Identity};
+use crate::messages::identity::{Comparison, Contents, Identity, MachineName, Mismatch};
 use crate::state::applier::AnyReplica;
 use crate::state::replica::ReplicaError;
 use crate::state::replica::frozen::uncompressed_bytes;
@@ -40,6 +40,9 @@ use std::sync::Arc;
 
 /// The index of the first entry that a leader appends. The entry at index 1 needs no leader.
 const FIRST_LEADER_INDEX: Index = Index(2);
+
+/// The size of the types that fit into the smallest control message, beside the capabilities.
+const SENT_TYPES_BYTES_MAX: usize = 56 << 10;
 
 const UNEXPLAINED: &str = "the database has data that the cluster's log does not explain, and is \
     unchanged; to replicate it, import it into a new cluster (`holm::backup::import`), and \
@@ -70,6 +73,8 @@ impl History {
 
 pub(crate) struct IdentityCheck {
     pub(crate) own: Identity,
+    /// The state machine as the peers get to know it.
+    sent_machine: MachineName,
     /// The contents of a new database, until they are compared with the cluster's initial state.
     unchecked: Option<Contents>,
     /// The same for a state in memory.
@@ -103,14 +108,13 @@ impl IdentityCheck {
         let mut own = replica.identify(disk)?;
 
         // Another program's record may be discarded only while the log does not depend on it.
-        if let Some(other) = recorded.take_if(|recorded| !recorded.machine.matches(&own.machine)) {
+        if let Some(other) = &recorded
+            && let Err(mismatch) = other.admit(&own.machine)
+        {
             if other.is_established || history == History::Bound {
-                return Err(ReplicaError::Mismatch(format!(
-                    "this storage belongs to {}, but the program runs {}; start the cluster's own \
-                     program, or delete the file `{FILE}` if the two are compatible",
-                    other.machine, own.machine
-                )));
+                return Err(ReplicaError::Mismatch(describe_refusal(mismatch, other, &own)));
             }
+            recorded = None;
 
             // After a crash, that program must not find this one's copy beside its own record.
             record_file::remove(&**disk, FILE).map_err(|error| write_error(FILE, &error))?;
@@ -125,8 +129,9 @@ impl IdentityCheck {
         let given = own.initial;
         let initial = recorded.as_ref().and_then(|recorded| recorded.initial);
         let mut needs_save = false;
+        own.former_types = recorded.iter().flat_map(|it| it.types_beyond(&own.machine)).collect();
         if let Some(Identity { machine, is_established: true, .. }) = recorded {
-            // An unnamed state machine can match a named one, so the record may need an update.
+            // A build may have another name or other types, so the record may need an update.
             needs_save = machine != own.machine;
             own.initial = initial;
             own.is_established = true;
@@ -135,7 +140,9 @@ impl IdentityCheck {
             own.initial = initial;
         }
 
+        let types = own.machine.types.clone().map(|types| types.within(SENT_TYPES_BYTES_MAX));
         let mut check = Self {
+            sent_machine: MachineName { types, ..own.machine.clone() },
             own,
             unchecked: None,
             unchecked_memory: None,
@@ -261,8 +268,13 @@ impl IdentityCheck {
 
     /// Completes the response to a query for the capabilities. A witness has no identity.
     pub(crate) fn append_to(&self, cx: &Context, response: &[u8]) -> Bytes {
-        let identity = Some(&self.own).filter(|_| !cx.is_witness);
-        postcard::to_extend(&identity, response.to_vec()).expect("it is serializable").into()
+        if cx.is_witness {
+            return [response, &[u8::from(false)]].concat().into();
+        }
+
+        let machine = self.sent_machine.clone();
+        let identity = Identity { machine, former_types: Vec::new(), ..self.own };
+        [response, &[u8::from(true)], &identity.encode()].concat().into()
     }
 
     /// Whether the Raft core may see a message from `peer`, which retransmits what is dropped. A
@@ -307,7 +319,7 @@ impl IdentityCheck {
             return true;
         }
 
-        if cx.capabilities.other_state_machine(peer).is_some() {
+        if cx.capabilities.mismatch(peer).is_some() {
             return witness.is_none();
         }
 
@@ -334,8 +346,7 @@ impl IdentityCheck {
         let Some(contents) = self.unchecked else { return Ok(false) };
 
         // An established peer has applied the cluster's log, so it knows the initial state.
-        let identities = || cx.capabilities.identities().map(|(_, identity)| identity);
-        let peers = || identities().filter(|peer| peer.machine.matches(&self.own.machine));
+        let peers = || cx.capabilities.matching_identities();
         let established = peers().find(|peer| peer.is_established);
 
         // Refuse to start a cluster with data that a peer lacks. The first leader checks again,
@@ -404,13 +415,14 @@ impl IdentityCheck {
     /// Learns the cluster's initial state from a peer, if a crash at the database's first entry has
     /// lost it. As a leader, this member could otherwise not tell new databases from foreign ones.
     fn adopt_initial_state(&mut self, cx: &Context) {
-        let Identity { machine, initial: None, is_established: true } = &self.own else { return };
+        let Identity { machine, initial: None, is_established: true, .. } = &self.own else {
+            return;
+        };
         if !machine.is_database {
             return;
         }
 
-        let peers = cx.capabilities.identities().map(|(_, peer)| peer);
-        self.own.initial = agreed_initial_state(peers.filter(|peer| peer.machine.matches(machine)));
+        self.own.initial = agreed_initial_state(cx.capabilities.matching_identities());
         self.needs_save |= self.own.initial.is_some();
     }
 
@@ -418,17 +430,7 @@ impl IdentityCheck {
     /// stops a member of another program.
     pub(crate) fn advance(&mut self, cx: &Context, applier: &ApplierHandle) -> Result<(), Stop> {
         if !self.own.is_established && !cx.is_witness {
-            let own = &self.own.machine;
-            let mut peers = cx.capabilities.identities();
-            if let Some((node, peer)) =
-                peers.find(|(_, peer)| peer.is_established && !peer.machine.matches(own))
-            {
-                return Err(Stop::Refused(format!(
-                    "the cluster runs {}, according to member {node}, but this program runs {own}; \
-                     start the cluster's own program",
-                    peer.machine
-                )));
-            }
+            check_against_cluster(cx)?;
 
             let has_applied_log = applier.applied() >= applier.read_floor().max(FIRST_LEADER_INDEX);
             if cx.raft.leader().is_some() && has_applied_log {
@@ -443,6 +445,37 @@ impl IdentityCheck {
         }
         Ok(())
     }
+}
+
+/// Explains why the build `own` may not use a storage that has `recorded` another identity.
+fn describe_refusal(mismatch: Mismatch, recorded: &Identity, own: &Identity) -> String {
+    match mismatch {
+        Mismatch::Name => format!(
+            "this storage belongs to {}, but the program runs {}; start the cluster's own program, \
+             or delete the file `{FILE}` if the two are compatible",
+            recorded.machine, own.machine
+        ),
+        Mismatch::Types(edits) => format!("this build would misread the stored data: {edits}"),
+    }
+}
+
+/// Stops a new member if an established peer runs another state machine.
+fn check_against_cluster(cx: &Context) -> Result<(), Stop> {
+    for (node, peer) in cx.capabilities.identities().filter(|(_, peer)| peer.is_established) {
+        let reason = match cx.capabilities.mismatch(node) {
+            None => continue,
+            Some(Mismatch::Name) => format!(
+                "the cluster runs {}, according to member {node}, but this program runs {}; start \
+                 the cluster's own program",
+                peer.machine, cx.capabilities.machine
+            ),
+            Some(Mismatch::Types(edits)) => {
+                format!("this build would misread the data of member {node}: {edits}")
+            }
+        };
+        return Err(Stop::Refused(reason));
+    }
+    Ok(())
 }
 
 /// Returns the initial state that the established `peers` state, unless they disagree. Peers that

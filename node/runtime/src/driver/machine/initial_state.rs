@@ -100,8 +100,7 @@ impl UncheckedState {
         own: &mut Identity,
         applier: &mut ApplierHandle,
     ) -> bool {
-        let identities = || cx.capabilities.identities().map(|(_, identity)| identity);
-        let peers = || identities().filter(|peer| peer.machine.matches(&own.machine));
+        let peers = || cx.capabilities.matching_identities();
         let established = peers().find(|peer| peer.is_established && peer.initial.is_some());
 
         // After a restart, a witness may elect this member while no peer can be asked.

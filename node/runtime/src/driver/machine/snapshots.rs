@@ -331,7 +331,7 @@ impl SnapshotManager {
         }
 
         // If the replay fails, there is no state to save.
-        if applier.uncertain_replay_end().is_some() {
+        if applier.is_replay_uncertain() {
             return Ok(());
         }
 

@@ -5,7 +5,9 @@ use super::applier_handle::{ApplierHandle, Progress};
 use crate::cluster::problem::StateProblem;
 use crate::config::time::millis;
 use crate::driver::context::Context;
+use holm_raft_core::probe::{self, Probe};
 use holm_raft_core::{Input, bug};
+use std::sync::atomic::Ordering;
 
 /// The time without progress after which the state machine is stalled, in milliseconds.
 const STALL_MS: u64 = 5_000;
@@ -25,27 +27,43 @@ pub(crate) struct StateMonitor {
     stalled_at: u64,
     transfer_at: u64,
     awaits_copy_since: Option<u64>,
+    divergence: Option<StateProblem>,
     published: Option<StateProblem>,
 }
 
 impl StateMonitor {
     /// Finds the state machine's problem, if any, and transfers leadership if it persists.
-    /// `save_error` is the reason why the database can't be saved.
+    /// `save_error` is the reason why the database can't be saved, and `divergence` the result of
+    /// comparing stamps.
     pub(crate) fn advance(
         &mut self,
         cx: &mut Context,
         applier: &ApplierHandle,
         save_error: Option<&str>,
+        divergence: Option<StateProblem>,
     ) {
         let node = cx.config.node;
         let election_ticks = u64::from(cx.raft.effective_election_ticks());
 
-        let problem = self.detect(cx, applier);
+        if divergence != self.divergence {
+            match &divergence {
+                Some(problem) => {
+                    tracing::error!(node, "{problem}");
+                    probe::emit(|| Probe::StateDiverged);
+                }
+                None => tracing::info!(node, "the state no longer counts as diverged"),
+            }
+            self.divergence = divergence;
+        }
+
+        // A divergence without a majority is no reason to change the leader.
+        let outvoted = self.divergence.clone().filter(StateProblem::blocks_requests);
+        let problem = self.detect(cx, applier).or(outvoted);
         let problem = problem.or(save_error.map(|reason| StateProblem::CannotSave(reason.into())));
         if problem != cx.problem {
             match &problem {
                 None => tracing::info!(node, "the state machine has no problem any more"),
-                Some(StateProblem::Loading) => {}
+                Some(StateProblem::Loading | StateProblem::Diverged { .. }) => {}
                 Some(problem) => tracing::warn!(node, "{problem}"),
             }
 
@@ -73,13 +91,24 @@ impl StateMonitor {
 
     /// Puts the problem into the member's report. `snapshot_error` counts only there: all members
     /// usually fail at the same snapshots, so it is no reason to change the leader.
-    pub(crate) fn publish(&mut self, cx: &Context, snapshot_error: Option<&str>) {
+    pub(crate) fn publish(
+        &mut self,
+        cx: &Context,
+        applier: &ApplierHandle,
+        snapshot_error: Option<&str>,
+    ) {
         let snapshot_problem =
             snapshot_error.map(|reason| StateProblem::CannotSnapshot(reason.into()));
-        let problem = cx.problem.clone().or(snapshot_problem);
+        let problem = cx.problem.clone().or_else(|| self.divergence.clone()).or(snapshot_problem);
         if problem != self.published {
             cx.report.write().set_state_problem(problem.clone());
             self.published = problem;
+        }
+
+        let is_outvoted = self.divergence.as_ref().is_some_and(StateProblem::blocks_requests);
+        let was_outvoted = cx.system.is_outvoted.swap(is_outvoted, Ordering::Relaxed);
+        if was_outvoted && !is_outvoted {
+            applier.poll_watchers();
         }
     }
 

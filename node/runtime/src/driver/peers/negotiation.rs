@@ -6,7 +6,7 @@
 //! such a build. If that entry reaches it before the sender has applied it, the member stops there.
 
 use super::access::PeerAccess;
-use crate::cluster::capabilities::{AgedConfirmation, Capability, Survey};
+use crate::cluster::capabilities::{AgedConfirmation, Capability, STAMPS, Survey};
 use crate::driver::context::Context;
 use crate::driver::requests::rpc::CallId;
 use crate::health::error_cause::describe_too_old;
@@ -78,21 +78,23 @@ pub(crate) fn allows(cx: &Context, outbound: &Outbound) -> bool {
     }
 }
 
-/// Publishes the newest state version whose session tokens all members can open.
+/// Publishes the newest state version and format of the session tokens that all members can open.
 fn publish_common_version(cx: &Context) {
-    if cx.capabilities.own.version == 0 {
-        return;
-    }
-
     let configuration = cx.raft.configuration();
     let ids = configuration.members().map(|(member, _)| member.id);
     let peers = ids.filter(|id| *id != cx.me && !configuration.is_witness(*id));
-    let builds = peers.map(|id| cx.capabilities.last_confirmed(id));
 
     // A member without a configuration does not know its peers.
-    let own = if configuration.is_empty() { 0 } else { cx.capabilities.own.version };
-    let versions = builds.map(|build| build.map_or(0, |build| build.version));
-    cx.system.common_version.store(versions.fold(own, u32::min), Ordering::Relaxed);
+    let mut version = if configuration.is_empty() { 0 } else { cx.capabilities.own.version };
+    let mut has_older_release = false;
+    for build in peers.map(|id| cx.capabilities.last_confirmed(id)) {
+        version = version.min(build.map_or(0, |build| build.version));
+        // A member that was never met must not keep the tokens unprotected.
+        has_older_release |= build.is_some_and(|build| !build.includes(STAMPS));
+    }
+
+    cx.system.common_version.store(version, Ordering::Relaxed);
+    cx.system.has_older_release.store(has_older_release, Ordering::Relaxed);
 }
 
 /// Whether this member may form a cluster whose initial state version depends on its peers.
@@ -130,7 +132,7 @@ fn send_queries(cx: &mut Context) {
     for node in cx.capabilities.take_due(version, now, timeout_ms) {
         // The call number carries the time of sending, which the response echoes.
         let number = CallNumber { boot: cx.boot_id, number: QUERY | now };
-        let is_same_program = cx.capabilities.other_state_machine(node).is_none();
+        let is_same_program = cx.capabilities.mismatch(node).is_none();
         let message = match cx.capabilities.of_peer(node) {
             Some(peer) if peer.version < version && is_same_program => {
                 ControlMessage::Version(version)

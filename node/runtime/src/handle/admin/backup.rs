@@ -14,13 +14,12 @@ use crate::state::applier::StateCopy;
 use crate::state::replica::ReplicaError;
 use crate::state::replica::frozen::Encoded;
 use crate::state::views::CancelOnDrop;
-use crate::storage::backup::{Backup, BackupWriter, NAMED_VERSION};
+use crate::storage::backup::{Backup, BackupWriter, NAMED_VERSION, TYPED_VERSION};
 use bytes::Bytes;
 use holm_raft_core::limit::Limit;
 use holm_raft_core::{Index, bug};
 use std::io::{self, ErrorKind, Write};
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use tokio::sync::{mpsc, oneshot};
 
 /// The size up to which a [`BackupStream`] is encoded in one pass and buffered, in bytes.
@@ -49,7 +48,7 @@ impl Handle {
         let control = cancel_on_drop.0.clone();
 
         let backups = Arc::clone(&self.backups);
-        let machine = self.machine_in_backups();
+        let machine = self.machine_in_backups(TYPED_VERSION);
         #[allow(deprecated, reason = "madsim deprecates spawn_blocking and runs it inline")]
         let encoded = tokio::task::spawn_blocking(move || {
             let _reservation = reservation;
@@ -72,7 +71,7 @@ impl Handle {
         let control = cancel_on_drop.0.clone();
 
         let backups = Arc::clone(&self.backups);
-        let machine = self.machine_in_backups();
+        let machine = self.machine_in_backups(TYPED_VERSION);
         let write = move || {
             let _reservation = reservation;
             let data =
@@ -102,7 +101,7 @@ impl Handle {
         let control = cancel_on_drop.0.clone();
 
         let backups = Arc::clone(&self.backups);
-        let machine = self.machine_in_backups().filter(|_| format_max >= NAMED_VERSION);
+        let machine = self.machine_in_backups(format_max);
         let (reply, response) = oneshot::channel();
         #[allow(deprecated, reason = "madsim deprecates spawn_blocking and runs it inline")]
         tokio::task::spawn_blocking(move || {
@@ -139,15 +138,16 @@ impl Handle {
         response.await.map_err(|_| panic_error())?
     }
 
-    /// Returns the state machine that backups name. Those of the built-in store and of an unnamed
-    /// state machine name none, so that every release can read them.
-    fn machine_in_backups(&self) -> Option<MachineName> {
-        let is_database = self.system.has_database.load(Ordering::Relaxed);
-        MachineName { name: self.machine.name.into(), is_database }.in_backups()
+    /// Returns as much of the state machine as a backup of a format up to `format_max` can name.
+    fn machine_in_backups(&self, format_max: u32) -> Option<MachineName> {
+        let mut machine = self.backups.machine.clone();
+        machine.types.take_if(|_| format_max < TYPED_VERSION);
+        machine.in_backups().filter(|_| format_max >= NAMED_VERSION)
     }
 
     /// Returns a frozen copy of the state, and a reservation that excludes other backups.
     async fn copy_state(&self, options: ReadOptions) -> Result<(StateCopy, Reservation), Error> {
+        self.refuse_if_outvoted()?;
         let reservation = self.backups.budget.reserve(1);
         let reservation = reservation.ok_or(Error::Busy { limit: Limit::Backups.name() })?;
 

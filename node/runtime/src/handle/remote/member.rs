@@ -19,7 +19,7 @@ use std::time::Duration;
 pub fn check_state_name(node: &Handle, name: &str) -> Result<(), Error> {
     let own_name = node.machine.name;
     let named = |name: &str| MachineName { name: name.to_owned(), ..MachineName::default() };
-    if own_name == name || named(own_name).matches(&named(name)) {
+    if own_name == name || named(own_name).check(&named(name)).is_ok() {
         return Ok(());
     }
 

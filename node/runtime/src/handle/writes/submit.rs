@@ -59,6 +59,11 @@ impl Handle {
                 return Err(Error::ClaimOver);
             }
 
+            // Holm's own state is not affected by a divergence of the application's.
+            if !matches!(body, Body::System(_)) {
+                self.refuse_if_outvoted()?;
+            }
+
             // A member of an earlier version could not apply the commands.
             if !self.has_version(version) {
                 self.require_version(version, &deadline).await?;

@@ -27,6 +27,13 @@ pub(crate) enum ReplicaError {
          upgrade this member"
     )]
     TooOld { cluster: u32, build: u32 },
+    #[error(
+        "this build computes another state at entry {index} than the one that was acknowledged, and \
+         the data is unchanged; start the previous build, or keep the old behaviour below a new \
+         `STATE_VERSION`. If the difference is harmless, add \"{executable:08x}\" to \
+         `ACCEPTED_CHANGES`"
+    )]
+    OtherState { index: Index, executable: u32 },
     /// A method of a durable state machine has failed.
     #[error("the database failed in `{method}` ({reason}); check the database, then restart")]
     Database { method: &'static str, reason: String },
@@ -73,7 +80,7 @@ impl From<ReplicaError> for Stop {
     fn from(error: ReplicaError) -> Self {
         let message = error.to_string();
         match error {
-            ReplicaError::TooOld { .. } => Self::Refused(message),
+            ReplicaError::TooOld { .. } | ReplicaError::OtherState { .. } => Self::Refused(message),
             ReplicaError::Database { .. }
             | ReplicaError::Upgrade { .. }
             | ReplicaError::Lost(_)

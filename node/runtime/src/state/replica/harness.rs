@@ -17,6 +17,7 @@ use holm_raft_core::{
 use holm_state::durable::receipts::Owner;
 use holm_state::hash::StateHash;
 use holm_state::machine::{Position, StateMachine};
+use holm_state::stamp::StateDigest;
 use holm_state::{codec, compression};
 use holm_transport::Epoch;
 use holm_wal::Disk;
@@ -105,6 +106,9 @@ pub trait AnyHarness {
 
     /// Hashes the state between two batches.
     fn hash(&mut self) -> Result<StateHash, String>;
+
+    /// Hashes the state as for a stamp, between two batches.
+    fn stamp(&mut self, is_tested: bool) -> Result<StateDigest, String>;
 }
 
 impl<S: StateMachine> AnyHarness for Harness<S> {
@@ -180,6 +184,10 @@ impl<S: StateMachine> AnyHarness for Harness<S> {
 
     fn hash(&mut self) -> Result<StateHash, String> {
         self.0.hash_job(JobControl::default())()
+    }
+
+    fn stamp(&mut self, is_tested: bool) -> Result<StateDigest, String> {
+        self.0.stamp_job(Index(0), is_tested)().digest
     }
 }
 

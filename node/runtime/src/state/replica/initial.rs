@@ -11,6 +11,8 @@ use bytes::Bytes;
 use holm_raft_core::{Index, LogTime, bug};
 use holm_state::durable::ViewUse;
 use holm_state::durable::spool::{Spool, remove_leftovers};
+use holm_state::machine::STORE_NAME;
+use holm_state::types::Types;
 use holm_state::{StateHasher, StateMachine};
 use holm_wal::Disk;
 use std::io::{BufWriter, Write};
@@ -25,6 +27,11 @@ impl<S: StateMachine> Replica<S> {
         remove_leftovers(&**disk).map_err(storage_error)?;
 
         let mut identity = Identity { machine: self.machine_name(), ..Identity::default() };
+        for path in identity.machine.types.iter().flat_map(Types::gaps) {
+            tracing::warn!(
+                "edits of `{path}` can't be detected; use named fields instead of a tuple"
+            );
+        }
         if !identity.machine.is_database {
             identity.initial = Some(self.hash_initial());
         }
@@ -57,7 +64,11 @@ impl<S: StateMachine> Replica<S> {
 
     pub(crate) fn machine_name(&mut self) -> MachineName {
         let is_database = self.state.holm_database().is_some();
-        MachineName { name: state_name::<S>().into(), is_database }
+        let name = state_name::<S>();
+
+        // Holm keeps the store's formats compatible itself.
+        let types = (name != STORE_NAME).then(Types::stored::<S>);
+        MachineName { name: name.into(), is_database, types }
     }
 
     /// Keeps a copy of a new database whose data the cluster may overwrite: writes the output of

@@ -87,6 +87,10 @@ pub struct SharedState {
     pub(crate) awaits_initial_version: AtomicBool,
     /// The highest state version that all members are known to support.
     pub(crate) common_version: AtomicU32,
+    /// Whether a member is known to run a release before 0.2.0.
+    pub(crate) has_older_release: AtomicBool,
+    /// Whether a majority of the voters has another state of the application.
+    pub(crate) is_outvoted: AtomicBool,
     /// Whether the application keeps its state in a database. Set while the member opens.
     pub(crate) has_database: AtomicBool,
     /// The access rules of this member's HTTP API, if the member serves one.
@@ -175,6 +179,8 @@ impl SharedState {
             app_expiry_ms: AtomicU64::new(NO_EXPIRY_MS),
             last_write: AtomicU64::new(0),
             common_version: AtomicU32::new(0),
+            has_older_release: AtomicBool::new(false),
+            is_outvoted: AtomicBool::new(false),
             changed: Notify::new(),
             revoked_token_count: AtomicU32::new(0),
             tokens_revoked: Notify::new(),

@@ -144,7 +144,7 @@ impl RetainedLog {
 
     /// Whether the built-in store has written the log. The first releases have not recorded that.
     pub fn is_store(&self) -> Option<bool> {
-        let store = MachineName { name: STORE_NAME.into(), is_database: false };
+        let store = MachineName { name: STORE_NAME.into(), ..MachineName::default() };
         self.files.identity.as_ref().map(|identity| identity.machine == store)
     }
 

@@ -1,6 +1,7 @@
 //! [`Call`], which encodes one call of a `Remote` for the state version of each member that it
 //! tries. A member adapts to an older client by itself.
 
+use super::known_types::KnownTypes;
 use super::transport::{ExchangeError, HttpTransport, VersionedBody};
 use bytes::Bytes;
 use holm_runtime::Error;
@@ -16,6 +17,7 @@ use tokio::time::Instant;
 
 pub(super) struct Call<'a> {
     transport: &'a HttpTransport,
+    types: &'a KnownTypes,
     /// The `STATE_VERSION` of the client's build.
     own_version: u32,
     /// The version that has introduced the command.
@@ -30,6 +32,7 @@ impl<'a> Call<'a> {
     /// Prepares a call whose command or query has the type `T`.
     pub(super) fn new<T: Serialize + DeserializeOwned>(
         transport: &'a HttpTransport,
+        types: &'a KnownTypes,
         own_version: u32,
         required_version: u32,
     ) -> Self {
@@ -42,6 +45,7 @@ impl<'a> Call<'a> {
         };
         Self {
             transport,
+            types,
             own_version,
             required_version,
             downgrade,
@@ -96,7 +100,7 @@ impl<'a> Call<'a> {
     ) -> Result<Served, ExchangeError> {
         let version = body.version;
         self.latest_version.store(version, Relaxed);
-        let served = self.transport.exchange(request, body, attempt).await?;
+        let served = self.transport.exchange(request, body, self.types, attempt).await?;
 
         // A hedged attempt may have used another version meanwhile.
         self.latest_version.store(version, Relaxed);

@@ -187,6 +187,32 @@ async fn mistakes_are_named() {
 }
 
 #[tokio::test]
+async fn client_with_other_types_has_no_effect() {
+    #[derive(Default)]
+    struct Unsigned;
+
+    impl StateMachine for Unsigned {
+        type Command = u64;
+        type Reply = <Counter as StateMachine>::Reply;
+        type Snapshot = ();
+        fn apply(&mut self, _: u64) -> Self::Reply {
+            0
+        }
+        fn snapshot(&self) {}
+        fn restore((): ()) -> Self {
+            Self
+        }
+    }
+
+    let cluster = Cluster::<Counter>::start(1).await;
+    let server = Server::start(routes(&cluster[1])).await;
+    let error = Remote::<Unsigned>::new([&server.endpoint]).propose(2).await.unwrap_err();
+    assert!(error.to_string().contains("`Command` was a signed integer"), "{error}");
+    assert_eq!(error.outcome(), holm_runtime::Outcome::NoEffect);
+    assert_eq!(Remote::<Counter>::new([&server.endpoint]).query(()).await, Ok(0));
+}
+
+#[tokio::test]
 async fn rejection_gives_other_endpoints_one_turn() {
     let rejecting = MockServer::start(&[Reaction::Member(401)]).await;
     let broken = MockServer::start(&[Reaction::Disconnect]).await;

@@ -1,14 +1,17 @@
 //! [`HttpTransport`], which translates one attempt of a `Remote` to HTTP and back.
 
 use super::INVALID_SETTING;
+use super::known_types::KnownTypes;
 use crate::client::{Client, ClientError, ClientRequest, ClientResponse, Endpoint, Head, Sent};
 use crate::client::{no_response, tls_hint};
 use crate::web::commands::{
     COMMANDS_PATH, NOT_UPGRADED, QUERIES_PATH, QUERY_FAILED, REPLY_LOST, RESPONSE_BYTES_MAX,
-    SESSION_EXPIRED, SESSIONS_PATH, STATE_VERSION_HEADER, decode_response, query_checksum,
+    SESSION_EXPIRED, SESSIONS_PATH, STATE_VERSION_HEADER, TYPES_HEADER, decode_response,
+    query_checksum,
 };
 use crate::web::response::WITNESS_ERROR;
 use axum::http::{Method, StatusCode};
+use base64ct::{Base64, Encoding};
 use bytes::Bytes;
 use holm_runtime::Error;
 use holm_runtime::handle::remote::failover::Attempt;
@@ -16,6 +19,7 @@ use holm_runtime::handle::remote::{
     Fault, HistoryId, NO_ROUTE, Request, Served, SessionPosition, no_member_available,
     not_upgraded, rejected,
 };
+use holm_state::types::Types;
 use http_body_util::{BodyExt, Limited};
 use serde::Deserialize;
 use std::time::Duration;
@@ -43,6 +47,12 @@ pub(super) struct Versions {
 struct Sizes {
     bytes: usize,
     bytes_max: usize,
+}
+
+/// The field of the error with which a member asks the client to compare their types.
+#[derive(Deserialize)]
+struct MemberTypes {
+    types: String,
 }
 
 /// A request's body, and the state version for which it is encoded.
@@ -79,26 +89,36 @@ impl HttpTransport {
         response.is_ok_and(|response| response.status == StatusCode::ACCEPTED)
     }
 
-    /// Sends `request` once, with `body` in place of its own.
+    /// Sends `request` with `body` in place of its own, and again if the member's types are new.
     pub(super) async fn exchange(
         &self,
         request: &Request,
         body: VersionedBody,
+        types: &KnownTypes,
         attempt: Attempt,
     ) -> Result<Served, ExchangeError> {
         let endpoint = &self.endpoints[attempt.endpoint];
         let deadline = Instant::now() + attempt.timeout;
+        let client = self.client.for_attempt(endpoint, attempt);
 
         let path = self.path(request);
         let outgoing = ClientRequest { method: Method::POST, path, key: None, body: body.bytes };
-        let outgoing = self.client.build_request(endpoint, &outgoing, attempt.member_timeout);
-        let mut outgoing = outgoing.map_err(|error| rejected(INVALID_SETTING, describe(&error)))?;
-        outgoing.headers_mut().insert(STATE_VERSION_HEADER, body.version.into());
+        let Head { response, retry_after, stream, .. } = loop {
+            let built = self.client.build_request(endpoint, &outgoing, attempt.member_timeout);
+            let mut built = built.map_err(|error| rejected(INVALID_SETTING, describe(&error)))?;
+            built.headers_mut().insert(STATE_VERSION_HEADER, body.version.into());
+            built.headers_mut().insert(TYPES_HEADER, types.header());
 
-        let client = self.client.for_attempt(endpoint, attempt);
-        let head = client.send_head(endpoint, outgoing, attempt.timeout).await;
-        let Head { response, retry_after, stream, .. } =
-            head.map_err(|error| connection_fault(request, &error))?;
+            let timeout = deadline.saturating_duration_since(Instant::now());
+            let head = client.send_head(endpoint, built, timeout).await;
+            let head = head.map_err(|error| connection_fault(request, &error))?;
+            match member_types(&head.response) {
+                Some(member) if Instant::now() < deadline => types.approve(&member)?,
+                Some(_) => return Err(Fault::NotSent(no_response(attempt.timeout)).into()),
+                None => break head,
+            }
+        };
+
         let Some(stream) = stream else {
             if let Some(versions @ Versions { supported: Some(supported), .. }) = response.json() {
                 return Err(ExchangeError::OlderMember { supported, versions });
@@ -148,6 +168,14 @@ impl HttpTransport {
         };
         [route, "?encoding=postcard&state=", &self.encoded_state_name, &params].concat()
     }
+}
+
+/// Returns the types of a member that has refused a request because it does not list them.
+fn member_types(response: &ClientResponse) -> Option<Types> {
+    if response.status != StatusCode::CONFLICT {
+        return None;
+    }
+    Types::decode(&Base64::decode_vec(&response.json::<MemberTypes>()?.types).ok()?)
 }
 
 /// Describes an error, with the methods of `Remote` in place of the command line's flags.

@@ -146,7 +146,7 @@ fn newest_accepted_format(headers: &HeaderMap) -> Result<u32, Problem> {
     let version = value.to_str().ok().and_then(|text| text.parse::<u32>().ok());
     version.filter(|version| *version >= UNNAMED_VERSION).ok_or_else(|| {
         let detail = "Holm-Backup-Format is not a positive integer";
-        Problem::bad_request(detail, "send 2, or omit the header")
+        Problem::bad_request(detail, "send 3, or omit the header")
     })
 }
 

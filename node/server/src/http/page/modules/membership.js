@@ -119,7 +119,7 @@ export function backup() {
       {
         name: "Save the file",
         run: async () => {
-          const file = await download("v1/backup", { "Holm-Backup-Format": "2" });
+          const file = await download("v1/backup", { "Holm-Backup-Format": "3" });
           const link = element("a", { href: URL.createObjectURL(file) });
           const time = new Date().toISOString().slice(0, 16);
           link.download = `${byId("cluster").textContent}-${time}.backup`;
