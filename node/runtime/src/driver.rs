@@ -130,6 +130,7 @@ impl Driver {
     /// Runs the event loop. Each iteration waits for an input, handles all queued inputs, and then
     /// processes the core's output. Returns only when the member has to stop.
     async fn run_event_loop(&mut self) -> Result<std::convert::Infallible, Stop> {
+        self.replay_to_stamp().await?;
         let mut timer = TickTimer::new(self.cx.config.tick);
 
         // The recovered state may already require work, before any input arrives.
@@ -169,6 +170,20 @@ impl Driver {
             self.cx.metrics.record_iteration(started_at, 1 + drained);
             trace::iteration(&self.cx, self.machine.applier.applied());
         }
+    }
+
+    /// Replays the log up to the stamp of another executable, if there is one. No other input is
+    /// handled meanwhile, so a refused build has written nothing, and told its peers nothing.
+    async fn replay_to_stamp(&mut self) -> Result<(), Stop> {
+        let Some(end) = self.machine.stamps.awaited_replay else { return Ok(()) };
+        self.machine.applier.on_committed(end);
+        self.apply_committed()?;
+
+        while self.machine.stamps.awaited_replay.is_some() {
+            let report = self.inbox.recv_report().await;
+            self.handle_input(LoopInput::Report(report))?;
+        }
+        Ok(())
     }
 
     /// Handles the inputs that are already queued, so that they share one log write and one fsync.
@@ -526,6 +541,10 @@ impl Driver {
                 let node = self.cx.config.node;
                 tracing::warn!(node, "the database depends on a snapshot that is now corrupt");
                 self.machine.applier.on_receipt_missing();
+                Ok(())
+            }
+            Report::ReplayChecked => {
+                self.machine.stamps.awaited_replay = None;
                 Ok(())
             }
             Report::Failed(error) => Err(error.into()),

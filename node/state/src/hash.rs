@@ -127,15 +127,16 @@ impl StateHasher {
     }
 
     /// Adds a whole snapshot. If the snapshot is only a run of bytes, those may be a compressed
-    /// hash map, so that no difference proves a divergence.
+    /// hash map, so that no difference proves a divergence. For a stamp, a text counts as such too.
     #[doc(hidden)]
-    pub fn add_snapshot(&mut self, snapshot: &impl Serialize) -> StateResult<()> {
+    pub fn add_snapshot<T: Serialize>(&mut self, snapshot: &T) -> StateResult<()> {
         self.add(snapshot)?;
         self.has_snapshot = true;
 
         // `complexity` is a weighted count of the hashed values, in which bytes count nothing. So
         // this total means one collection with only bytes in it.
-        if self.complexity == complexity::COLLECTION {
+        let is_text = self.is_stamp && is_type_named::<T>("::String");
+        if is_text || self.complexity == complexity::COLLECTION {
             self.order = Order::Opaque;
         }
         Ok(())

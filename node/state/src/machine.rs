@@ -183,9 +183,10 @@ pub trait StateMachine: Send + 'static {
 
     /// The ids of deliberate changes that Holm would otherwise refuse, copied from its errors.
     ///
-    /// An id stands for particular edits of the types, or for one earlier executable whose `apply`
+    /// An id stands for one edit of the types, or for one earlier executable whose `apply`
     /// differs, so it excuses no later change. Peers, remote clients and the previous build honour
-    /// it too. Keep it for as long as members or backups of the earlier build exist.
+    /// it too. Keep it while a member runs the earlier build, and that of an edit also while
+    /// backups of that build exist.
     const ACCEPTED_CHANGES: &'static [&'static str] = &[];
 
     /// Applies one committed command and returns its reply. Must be deterministic.
@@ -195,8 +196,8 @@ pub trait StateMachine: Send + 'static {
     fn snapshot(&self) -> Self::Snapshot;
 
     /// Rebuilds the state machine from a copy that [`snapshot`](Self::snapshot) returned, possibly
-    /// on another member. Avoid side effects, because Holm may also restore a temporary copy, to
-    /// check a snapshot.
+    /// on another member. Avoid side effects, because Holm also restores temporary copies, to
+    /// check snapshots and hashes.
     fn restore(snapshot: Self::Snapshot) -> Self;
 
     /// Advances the state machine to a log position. Holm calls this method before each

@@ -222,5 +222,6 @@ mod tests {
 
         let upgraded = StateDigest { own_method: Some(1), ..second };
         assert_eq!(first.compare(&upgraded), Agreement::Unknown);
+        assert_eq!(tested(String::from("{}")).own_method, Some(0));
     }
 }

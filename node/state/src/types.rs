@@ -89,16 +89,13 @@ impl Types {
     /// # Errors
     /// The edits that lead from `other` to this build, unless they are accepted.
     pub fn check(&self, other: &Self) -> Result<(), Edits> {
-        let edits = Edits(self.compare(other).edits);
-        if edits.0.is_empty() {
-            return Ok(());
-        }
+        // Only the build that made an edit has added its id. If both builds list it equally often,
+        // it stands for an earlier edit that looked the same.
+        let count = |types: &Self, id: &str| types.accepted.iter().filter(|it| *it == id).count();
+        let mut edits = self.compare(other).edits;
+        edits.retain(|edit| count(self, &edit.id) == count(other, &edit.id));
 
-        // Only the build that made the edits has added their id. If both builds list it equally
-        // often, it stands for an earlier edit that looked the same.
-        let id = edits.id();
-        let count = |types: &Self| types.accepted.iter().filter(|other| **other == id).count();
-        if count(self) == count(other) { Err(edits) } else { Ok(()) }
+        if edits.is_empty() { Ok(()) } else { Err(Edits(edits)) }
     }
 
     /// Whether this build is a rollback from `other`: it reads the same data, but lacks a variant
@@ -186,16 +183,6 @@ impl Root {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Edits(Vec<Edit>);
 
-impl Edits {
-    /// Returns the id for `ACCEPTED_CHANGES`. It depends on the edits alone, so it stays valid
-    /// after a harmless edit, and covers no harmful one.
-    fn id(&self) -> String {
-        let keys: BTreeSet<&str> = self.0.iter().map(|edit| &*edit.key).collect();
-        let hash = keys.iter().fold(0, |hash, key| xxh64(key.as_bytes(), hash));
-        format!("{:08x}", hash >> u32::BITS)
-    }
-}
-
 impl fmt::Display for Edits {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (described, others) = self.0.split_at(self.0.len().min(DESCRIBED_EDITS_MAX));
@@ -206,11 +193,12 @@ impl fmt::Display for Edits {
         }
 
         let remedies: BTreeSet<&str> = self.0.iter().map(|edit| edit.remedy).collect();
+        let ids: Vec<&str> = self.0.iter().map(|edit| &*edit.id).collect();
         write!(
             f,
             "; {}. If the bytes still mean the same, add \"{}\" to `ACCEPTED_CHANGES`",
             Vec::from_iter(remedies).join("; "),
-            self.id()
+            ids.join("\", \"")
         )
     }
 }

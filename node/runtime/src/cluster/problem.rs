@@ -91,11 +91,15 @@ impl StateProblem {
                 ErrorMessage::without_hint(format!("its log grows without limit: {reason}"))
             }
             Self::Diverged { detail, is_outvoted } => {
-                let effect = if *is_outvoted { ", so it refuses requests" } else { "" };
+                let summary = match is_outvoted {
+                    true => "this member has diverged, so it refuses requests",
+                    false => "states have diverged, and no majority shows which is right",
+                };
                 ErrorMessage::new(
-                    format!("the member's state has diverged{effect}: {detail}"),
+                    format!("{summary}: {detail}"),
                     "look for an edited `apply`, a clock, a hash map's order or a field that \
-                     `snapshot` omits, then rebuild each member whose state is wrong",
+                     `snapshot` omits; then take a snapshot on a right member, and replace the \
+                     storage of each wrong one",
                 )
             }
         }

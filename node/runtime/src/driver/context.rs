@@ -298,8 +298,12 @@ impl Context {
     /// Whether a problem keeps the state machine from applying new entries. An outvoted member
     /// applies them, and its handle refuses only what concerns the application's state.
     pub(crate) fn is_state_blocked(&self) -> bool {
-        let is_diverged = matches!(self.problem, Some(StateProblem::Diverged { .. }));
-        !is_diverged && self.problem.as_ref().is_some_and(StateProblem::blocks_requests)
+        !self.is_outvoted() && self.problem.as_ref().is_some_and(StateProblem::blocks_requests)
+    }
+
+    /// Whether the member's only problem is that a majority has another state.
+    pub(crate) const fn is_outvoted(&self) -> bool {
+        matches!(self.problem, Some(StateProblem::Diverged { .. }))
     }
 
     /// Whether a graceful shutdown is in progress.

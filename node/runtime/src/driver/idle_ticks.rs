@@ -119,9 +119,12 @@ impl Driver {
 
     /// Whether this member waits for something that ticks retry or time out.
     fn has_unfinished_work(&self) -> bool {
+        // Once an outvoted member has handed over, only a new entry can end its problem.
+        let is_settled = self.cx.is_outvoted() && self.cx.raft.leader() != Some(self.cx.me);
+
         self.requests.has_proposals()
             || self.requests.has_reads()
-            || self.cx.problem.is_some()
+            || (self.cx.problem.is_some() && !is_settled)
             || self.cx.is_stopping()
             || self.machine.confirmations.is_answered()
             || self.cx.system.has_unsaved_expiry()

@@ -80,6 +80,11 @@ impl Inbox {
         poll_fn(|task| self.poll_recv(task)).await
     }
 
+    /// Waits for the applier's next report alone.
+    pub(super) async fn recv_report(&mut self) -> Option<Report> {
+        poll_fn(|task| self.reports.poll(task, UnboundedReceiver::poll_recv)).await
+    }
+
     fn poll_recv(&mut self, task: &Context<'_>) -> Poll<LoopInput> {
         if let Poll::Ready(Some(event)) = self.disk_events.poll(task, UnboundedReceiver::poll_recv)
         {

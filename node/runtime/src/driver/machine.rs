@@ -47,7 +47,7 @@ pub(crate) struct Machine {
 impl Machine {
     pub(crate) fn new(
         cx: &mut Context,
-        mut applier: ApplierHandle,
+        applier: ApplierHandle,
         snapshots: SnapshotManager,
         identity: IdentityCheck,
         stamps: StampSetup,
@@ -59,7 +59,7 @@ impl Machine {
 
         publish_whether_only_voter(cx);
         Self {
-            stamps: Stamps::new(cx, &mut applier, stamps),
+            stamps: Stamps::new(cx, &applier, stamps),
             applier,
             snapshots,
             identity,
@@ -82,7 +82,7 @@ impl Machine {
         // The exporter saves copies of the database for other members.
         let exporter = self.snapshots.exporter.as_mut();
         let save_error = exporter.and_then(|exporter| exporter.advance(cx));
-        self.monitor.advance(cx, &self.applier, save_error, self.stamps.problem(cx));
+        self.monitor.advance(cx, &self.applier, save_error, self.stamps.problem());
         self.monitor.publish(cx, &self.applier, self.snapshots.failures.problem.as_deref());
 
         // A copy of the database for a follower should end at a later index than the previous one.

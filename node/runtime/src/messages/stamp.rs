@@ -10,6 +10,7 @@ pub(crate) struct Stamp {
     pub(crate) digest: StateDigest,
     /// The id of the executable that has computed the state.
     pub(crate) executable: u32,
-    /// Whether the member's replay has contradicted its stamp from before a restart.
+    /// Whether the member's replay has contradicted its stamp from before a restart. A stored stamp
+    /// also has this flag if peers have contradicted it.
     pub(crate) is_contradicted: bool,
 }

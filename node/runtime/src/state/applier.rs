@@ -111,6 +111,8 @@ pub(crate) enum Report {
     Exported(StateCopy),
     /// A replay can't continue, so the applier skips all batches until it gets a snapshot.
     ReceiptMissing,
+    /// The replay has reached the entry of the stored stamp, and was not refused.
+    ReplayChecked,
     /// The replica has failed, so the applier has stopped.
     Failed(ReplicaError),
 }
@@ -486,10 +488,11 @@ impl<S: StateMachine> Applier<S> {
     /// Compares the state with the previous run's stamp, if that belongs to an entry up to `index`.
     /// No command after the stamp's entry may have been applied.
     fn check_replay_through(&mut self, index: Index) -> Result<(), ReplicaError> {
-        match self.replay_check.take_if(|check| check.stamp.index <= index.0) {
-            Some(check) => self.replica.check_replay(*check),
-            None => Ok(()),
+        if let Some(check) = self.replay_check.take_if(|check| check.stamp.index <= index.0) {
+            self.replica.check_replay(*check)?;
+            self.report(Report::ReplayChecked);
         }
+        Ok(())
     }
 
     /// Serves reads until the group ends, or has become too slow for the async runtime.

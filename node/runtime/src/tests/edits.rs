@@ -148,6 +148,63 @@ async fn edited_apply_is_refused_before_any_read_or_snapshot() {
     }
 }
 
+/// Charges a fee, and has a version that the cluster would take at once.
+#[derive(Default)]
+struct Versioned(u64);
+
+impl StateMachine for Versioned {
+    type Command = first::Command;
+    type Reply = ();
+    type Snapshot = u64;
+    const STATE_VERSION: u32 = 1;
+
+    fn apply(&mut self, first::Command::Grant(amount): first::Command) {
+        self.0 += amount - 1;
+    }
+    fn snapshot(&self) -> u64 {
+        self.0
+    }
+    fn restore(sum: u64) -> Self {
+        Self(sum)
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn refused_build_leaves_no_trace() {
+    let mut cluster = with_grant(1).await;
+    cluster.stop([1]).await;
+    let record = |cluster: &Cluster<first::Sum>| {
+        let file = holm_wal::Disk::open(&*cluster.disk(1).attach(), "state-machine").unwrap();
+        file.copy(0, usize::try_from(file.len()).unwrap()).unwrap().to_vec()
+    };
+    let before = record(&cluster);
+
+    let node = open::<Versioned>(&cluster, 1).await.unwrap();
+    assert!(node.propose(first::Command::Grant(7)).await.is_err());
+    assert!(matches!(node.stopped().await, Stop::Refused(_)));
+
+    assert_eq!(record(&cluster), before);
+    assert_eq!(cluster.open(1).await.read(|sum| sum.0).await, Ok(5));
+}
+
+#[tokio::test(start_paused = true)]
+async fn faulty_build_can_be_rolled_back_once_it_has_diverged() {
+    for members in [2, 3] {
+        let mut cluster = Cluster::<first::Sum>::start(members).await;
+        cluster[2].read(|_| ()).await.unwrap();
+        cluster.stop([2]).await;
+
+        let faulty = open::<with_fee::Sum>(&cluster, 2).await.unwrap();
+        faulty.read(|_| ()).await.unwrap();
+        cluster[1].propose(first::Command::Grant(5)).await.unwrap();
+        wait_until(async || faulty.state_problem().is_some()).await;
+        faulty.shutdown().await;
+
+        assert_eq!(cluster.open(2).await.read(|sum| sum.0).await, Ok(5));
+        assert_eq!(cluster[2].state_problem(), None);
+    }
+}
+
 /// Multiplies each command by a factor that is not in the log.
 #[derive(Default)]
 struct Scaled {

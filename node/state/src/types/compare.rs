@@ -3,6 +3,7 @@
 
 use super::schema::{Kind, Part, Schema};
 use std::collections::{BTreeSet, VecDeque};
+use xxhash_rust::xxh64::xxh64;
 
 const MOVE_REMEDY: &str = "restore the order, add new variants at the end, and give a renamed \
     field or variant `#[serde(alias = \"OLD_NAME\")]`";
@@ -14,8 +15,8 @@ pub(super) struct Edit {
     pub(super) text: String,
     pub(super) remedy: &'static str,
     /// Identifies the edit in either direction, wherever the edited type occurs. Applications keep
-    /// its hash in `ACCEPTED_CHANGES`, so it must not change between releases.
-    pub(super) key: String,
+    /// it in `ACCEPTED_CHANGES`, so it must not change between releases.
+    pub(super) id: String,
 }
 
 #[derive(Default)]
@@ -104,8 +105,9 @@ impl Comparison {
     fn record(&mut self, text: String, remedy: &'static str, place: &str, mut sides: [String; 2]) {
         sides.sort();
         let key = format!("{place}\n{}", sides.join("\n"));
-        if !self.edits.iter().any(|edit| edit.key == key) {
-            self.edits.push(Edit { text, remedy, key });
+        let id = format!("{:08x}", xxh64(key.as_bytes(), 0) >> u32::BITS);
+        if !self.edits.iter().any(|edit| edit.id == id) {
+            self.edits.push(Edit { text, remedy, id });
         }
     }
 }

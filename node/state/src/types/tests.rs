@@ -5,6 +5,7 @@ use crate::{Outbox, Since, Table};
 use std::collections::{BTreeMap, HashMap};
 use std::net::IpAddr;
 use std::num::NonZeroU8;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 fn types<T: DeserializeOwned>(version: u32) -> Types {
@@ -21,7 +22,7 @@ macro_rules! build {
 }
 
 fn accepting(mut types: Types, edits: &Edits) -> Types {
-    types.accepted.push(edits.id());
+    types.accepted.extend(edits.0.iter().map(|edit| edit.id.clone()));
     types
 }
 
@@ -282,6 +283,8 @@ fn accepted_edit_excuses_no_later_one() {
         &edits,
     );
     assert!(later.check(&renamed).is_err() && later.check(&first()).is_err());
+    let second_edits = later.check(&renamed).unwrap_err();
+    assert_eq!(accepting(later, &second_edits).check(&first()), Ok(()), "the ids combine");
     assert!(accepting(first(), &edits).check(&renamed).is_err(), "the reverse is another edit");
 }
 
@@ -339,6 +342,22 @@ fn what_cannot_be_traced_is_a_gap() {
     );
     assert_eq!(invite.gaps(), ["Command.Invite.1"]);
     assert_eq!(types::<serde_json::Value>(0).gaps(), ["Command"]);
+}
+
+#[test]
+fn panic_at_a_made_up_value_is_not_repeated() {
+    static CALLS: AtomicUsize = AtomicUsize::new(0);
+    struct Strict;
+    impl<'de> Deserialize<'de> for Strict {
+        fn deserialize<D: serde::Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
+            String::deserialize(from)?;
+            CALLS.fetch_add(1, Ordering::Relaxed);
+            panic!("no value is valid");
+        }
+    }
+
+    assert_eq!(types::<(Strict, u8)>(0).gaps(), ["Command.1"]);
+    assert!(CALLS.load(Ordering::Relaxed) <= 2);
 }
 
 #[test]

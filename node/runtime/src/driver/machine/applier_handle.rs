@@ -78,8 +78,6 @@ pub(crate) struct ApplierHandle {
     hold: Option<Hold>,
     /// The database's last entry, while the replay up to it may still fail for lack of a receipt.
     uncertain_replay_end: Option<Index>,
-    /// The entry at which the replay is compared with the previous run, or 0.
-    checked_at: Index,
     /// The number of work items that were sent, and that number before the latest snapshot.
     work_count: AtomicU64,
     work_before_restore: Option<u64>,
@@ -132,7 +130,6 @@ impl ApplierHandle {
             state_kind,
             hold: None,
             uncertain_replay_end: None,
-            checked_at: Index(0),
             work_count: AtomicU64::new(0),
             work_before_restore: None,
             committed: applied,
@@ -177,22 +174,14 @@ impl ApplierHandle {
         self.uncertain_replay_end
     }
 
-    /// Whether a member that has just started passes through the state at `index` before it serves
-    /// any read.
-    pub(crate) fn will_replay(&self, index: Index) -> bool {
-        self.hold.is_none() && (self.applied..=self.read_floor).contains(&index)
+    /// Whether a member that has just started passes through the state at `index` without a leader.
+    pub(crate) fn will_replay(&self, cx: &Context, index: Index) -> bool {
+        self.hold.is_none() && (self.applied..=cx.raft.status_summary().committed).contains(&index)
     }
 
-    /// Has the applier compare its replay with a stamp. Until then, it gets no work that needs the
-    /// state.
-    pub(crate) fn check_replay(&mut self, check: ReplayCheck) {
-        self.checked_at = Index(check.stamp.index);
+    /// Has the applier compare its replay with a stamp.
+    pub(crate) fn check_replay(&self, check: ReplayCheck) {
         self.send(Work::CheckReplay(Box::new(check)));
-    }
-
-    /// Whether the entries that were sent so far may turn out to give no state, or a wrong one.
-    pub(crate) fn is_replay_uncertain(&self) -> bool {
-        self.uncertain_replay_end.is_some() || self.sent < self.checked_at
     }
 
     pub(crate) fn stamp(&self, request: StampRequest) {
@@ -311,7 +300,6 @@ impl ApplierHandle {
         self.sent_time = snapshot.meta.time;
         self.hold = None;
         self.uncertain_replay_end = None;
-        self.checked_at = Index(0);
         self.committed = self.committed.max(self.sent);
         self.work_before_restore = Some(self.work_count.load(Ordering::Relaxed));
 
@@ -361,8 +349,8 @@ impl ApplierHandle {
 
     /// The index of the last entry that was sent to the applier, which any further work will thus
     /// find applied. It is 0 during a replay that may fail.
-    pub(crate) fn sent(&self) -> Index {
-        if self.is_replay_uncertain() { Index(0) } else { self.sent }
+    pub(crate) const fn sent(&self) -> Index {
+        if self.uncertain_replay_end.is_some() { Index(0) } else { self.sent }
     }
 
     /// The index of the last applied entry.

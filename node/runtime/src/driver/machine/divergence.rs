@@ -158,32 +158,41 @@ impl Divergence {
         }
     }
 
+    /// Whether a majority of the voters has the state of the member `me`, which may be among them.
+    pub(super) fn is_confirmed(&self, me: NodeId, voters: &BTreeSet<NodeId>) -> bool {
+        let agrees = |node: &&NodeId| {
+            **node == me || self.peers.get(node).is_some_and(|it| it.has_verdict(Agreement::Same))
+        };
+        voters.iter().filter(agrees).count() >= quorum::majority(voters.len())
+    }
+
     /// Returns the problem of the member `me`. One that a majority agrees with has none.
     pub(super) fn problem(&self, me: NodeId, voters: &BTreeSet<NodeId>) -> Option<StateProblem> {
         let diverged = |detail, is_outvoted| Some(StateProblem::Diverged { detail, is_outvoted });
         if let Some((index, by)) = &self.outvoted {
             let members = list(by.iter());
-            return diverged(format!("at entry {index}, it differs from that of {members}"), true);
+            return diverged(
+                format!("at entry {index}, its state differs from that of {members}"),
+                true,
+            );
         }
         if let Some(index) = self.contradicted_at {
-            let detail = format!("at entry {index}, it differs from that before the restart");
+            let detail =
+                format!("at entry {index}, this member had another state before its restart");
             return diverged(detail, false);
         }
 
-        let agrees = |node: &&NodeId| {
-            **node == me || self.peers.get(node).is_some_and(|it| it.has_verdict(Agreement::Same))
-        };
-        if voters.iter().filter(agrees).count() >= quorum::majority(voters.len()) {
+        if self.is_confirmed(me, voters) {
             return None;
         }
 
         self.peers.iter().find_map(|(node, peer)| {
-            let (differs, index) = match peer.verdict? {
-                (Agreement::Different, index) => ("differs", index),
-                (Agreement::OtherOrder, index) => ("differs in order or encoding", index),
+            let (what, index) = match peer.verdict? {
+                (Agreement::Different, index) => ("state", index),
+                (Agreement::OtherOrder, index) => ("order or encoding", index),
                 _ => return None,
             };
-            diverged(format!("at entry {index}, it {differs} from that of member {node}"), false)
+            diverged(format!("at entry {index}, member {node} has another {what}"), false)
         })
     }
 }

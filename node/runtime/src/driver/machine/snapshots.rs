@@ -331,7 +331,7 @@ impl SnapshotManager {
         }
 
         // If the replay fails, there is no state to save.
-        if applier.is_replay_uncertain() {
+        if applier.uncertain_replay_end().is_some() {
             return Ok(());
         }
 

@@ -27,12 +27,18 @@ pub(crate) struct StampSetup {
 
 pub(crate) struct Stamps {
     pub(crate) stamper: Stamper,
+    /// The entry of another executable's stamp, until the replay has reached that state.
+    pub(crate) awaited_replay: Option<Index>,
     divergence: Divergence,
     executable: u32,
     /// A database is not rebuilt from the log, so its stamps are only for the peers.
     is_stored: bool,
-    /// The entry of the newest stored stamp.
-    stored_index: Index,
+    /// The newest stamp that this process has stored.
+    stored: Option<Stamp>,
+    problem: Option<StateProblem>,
+    /// Whether the state has diverged, and no majority has confirmed it since. Its stamps must then
+    /// refuse no build, or a faulty one could not be rolled back.
+    is_disputed: bool,
     /// The newest stamp that was sent on each connection.
     sent: BTreeMap<NodeId, Stamp>,
     has_logged_error: bool,
@@ -40,28 +46,35 @@ pub(crate) struct Stamps {
 
 impl Stamps {
     /// Has the applier, which has received no entry yet, compare its replay with the stored stamp.
-    pub(crate) fn new(cx: &Context, applier: &mut ApplierHandle, setup: StampSetup) -> Self {
+    pub(crate) fn new(cx: &Context, applier: &ApplierHandle, setup: StampSetup) -> Self {
         let is_stored = applier.state_kind() == StateKind::Memory;
         let first = setup.executable.map(|_| applier.read_floor().max(Index(1)));
         let mut stamps = Self {
             stamper: Stamper::new(first),
+            awaited_replay: None,
             divergence: Divergence::default(),
             executable: setup.executable.unwrap_or_default(),
             is_stored,
-            stored_index: Index(0),
+            stored: None,
+            problem: None,
+            is_disputed: false,
             sent: BTreeMap::new(),
             has_logged_error: false,
         };
 
         let stored = setup.stored.filter(|_| is_stored && first.is_some());
-        if let Some(stamp) = stored
+        stamps.is_disputed =
+            stored.is_some_and(|it| it.is_contradicted && it.executable == stamps.executable);
+
+        if let Some(stamp) = stored.filter(|stamp| !stamp.is_contradicted)
             && !stamps.is_excused(cx, &stamp, setup.recorded_types.as_ref())
-            && applier.will_replay(Index(stamp.index))
+            && applier.will_replay(cx, Index(stamp.index))
         {
             let may_refuse = stamp.executable != stamps.executable;
+            stamps.awaited_replay = may_refuse.then_some(Index(stamp.index));
             if may_refuse && stamp.index < applier.read_floor().0 {
-                let node = cx.config.node;
-                tracing::info!(node, "the replay is checked only up to entry {}", stamp.index);
+                let (node, index) = (cx.config.node, stamp.index);
+                tracing::warn!(node, "this build's replay can be checked only up to entry {index}");
             }
 
             let on_hashed = stamps.stamper.await_result(cx);
@@ -83,10 +96,14 @@ impl Stamps {
             && let Some(stamp) = self.complete(cx, hashed)
         {
             self.divergence.add_own(stamp, &voters(cx));
-            if self.is_stored {
-                self.stored_index = Index(stamp.index);
-                log.add_stamp(&stamp);
-            }
+        }
+
+        if let Some(stamp) = self.divergence.newest() {
+            let voters = voters(cx);
+            self.problem = self.divergence.problem(cx.me.node, &voters);
+            self.is_disputed &= !self.divergence.is_confirmed(cx.me.node, &voters);
+            self.is_disputed |= self.problem.is_some();
+            self.store(stamp, log);
         }
 
         self.stamper.needs_test = self.divergence.needs_test();
@@ -97,6 +114,14 @@ impl Stamps {
         let is_coming = self.stamper.is_running() || self.stamper.ms_until_due(cx).is_some();
         log.expect_stamp(self.is_stored && is_coming);
         self.send_newest(cx);
+    }
+
+    /// Passes `stamp` to the log, unless that has it already.
+    fn store(&mut self, stamp: Stamp, log: &mut LogWriter) {
+        let stamp = Stamp { is_contradicted: self.is_disputed, ..stamp };
+        if self.is_stored && self.stored.replace(stamp) != Some(stamp) {
+            log.add_stamp(&stamp);
+        }
     }
 
     /// Turns a hash into a stamp. Logs the first failure.
@@ -147,20 +172,20 @@ impl Stamps {
         self.divergence.forget(peer);
     }
 
-    pub(super) fn problem(&self, cx: &Context) -> Option<StateProblem> {
-        self.divergence.newest()?;
-        self.divergence.problem(cx.me.node, &voters(cx))
+    pub(super) fn problem(&self) -> Option<StateProblem> {
+        self.problem.clone()
     }
 
     /// Whether a member that stops now should stamp the entries that it has applied.
     pub(crate) fn needs_last_stamp(&self, applier: &ApplierHandle) -> bool {
-        self.is_stored && self.stamper.stamps(applier.sent()) && applier.sent() > self.stored_index
+        let is_new = self.stored.is_none_or(|stored| applier.sent().0 > stored.index);
+        self.is_stored && self.stamper.stamps(applier.sent()) && is_new
     }
 
     /// Durably stores the stamp of a member that has stopped.
     pub(crate) fn store_last(&mut self, cx: &Context, hashed: Hashed, log: &mut LogWriter) {
         if let Some(stamp) = self.complete(cx, hashed) {
-            log.add_stamp(&stamp);
+            self.store(stamp, log);
             log.close(cx, Index(stamp.index));
         }
     }

@@ -30,8 +30,8 @@ pub(crate) enum ReplicaError {
     #[error(
         "this build computes another state at entry {index} than the one that was acknowledged, and \
          the data is unchanged; start the previous build, or keep the old behaviour below a new \
-         `STATE_VERSION`. If the difference is harmless, add \"{executable:08x}\" to \
-         `ACCEPTED_CHANGES`"
+         `STATE_VERSION`. If the difference is harmless, such as another `hash_state`, add \
+         \"{executable:08x}\" to `ACCEPTED_CHANGES`"
     )]
     OtherState { index: Index, executable: u32 },
     /// A method of a durable state machine has failed.

@@ -29,7 +29,7 @@ impl<S: StateMachine> Replica<S> {
         let mut identity = Identity { machine: self.machine_name(), ..Identity::default() };
         for path in identity.machine.types.iter().flat_map(Types::gaps) {
             tracing::warn!(
-                "edits of `{path}` can't be detected; use named fields instead of a tuple"
+                "edits of `{path}` can't be detected; if it is in a tuple, name the fields"
             );
         }
         if !identity.machine.is_database {

@@ -104,7 +104,13 @@ impl<S: StateMachine> Replica<S> {
             return Err(ReplicaError::OtherState { index, executable: stamp.executable });
         }
 
-        let is_contradicted = matches!(agreement, Agreement::Different | Agreement::OtherOrder);
+        if agreement == Agreement::Unknown && may_refuse {
+            tracing::warn!("this build hashes the state differently, so its replay is unchecked");
+        }
+
+        // In one executable, the order of a hash map with a fixed hasher depends on its history.
+        let is_contradicted =
+            agreement == Agreement::Different || (agreement == Agreement::OtherOrder && may_refuse);
         on_hashed(Hashed { is_contradicted, ..hashed });
         Ok(())
     }

@@ -74,7 +74,9 @@ fn refusal_outlasts_a_link_and_keeps_its_text() {
     let mut view = View::new(3);
     view.add_all(5, &[10, 20, 20]);
     let first = view.0.problem(NodeId(1), &view.1).unwrap();
-    assert!(first.to_string().contains("at entry 5, it differs from that of members 2 and 3"));
+    assert!(
+        first.to_string().contains("at entry 5, its state differs from that of members 2 and 3")
+    );
 
     view.0.forget(NodeId(3));
     view.add_all(6, &[30, 40]);
