@@ -201,8 +201,8 @@ impl Raft {
     fn grants_pre_vote(&self, candidate: MemberId, last: EntryId) -> bool {
         bug!(PriorityAffectsVote => if self.core.outranks(candidate) { return false });
 
-        // A stalled disk can't persist the vote, and each lost election would abort the others.
-        if self.is_disk_stalled() {
+        // Such a disk can't persist the vote, and each lost election would abort the others.
+        if self.is_disk_stalled() || self.core.writes.refuses_everything() {
             return false;
         }
 

@@ -375,6 +375,11 @@ impl Writes {
         matches!(self.space, DiskSpace::Full { .. })
     }
 
+    /// Whether the disk was too full even for a write without entries.
+    pub(crate) const fn refuses_everything(&self) -> bool {
+        matches!(self.space, DiskSpace::Full { writable: Writable::Nothing, .. })
+    }
+
     /// Returns the number of ticks for which the disk has been full, or `None` if the disk is not
     /// full.
     pub(crate) fn full_for_ticks(&self) -> Option<u64> {

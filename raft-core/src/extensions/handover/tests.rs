@@ -1,5 +1,6 @@
 //! Tests of the handover, and of elections on slow disks.
 
+use crate::testing::node::FreeSpace;
 use crate::testing::timed::{Cluster, data_bytes, id};
 use crate::{
     Body, Cause, Configuration, Input, Member, MemberRole, Message, NodeId, RequestNumber,
@@ -232,6 +233,20 @@ fn stalled_voter_starts_no_futile_elections() {
     cluster.stopped.insert(1);
     cluster.run(10_000);
     assert_eq!(cluster.raft(3).status_summary().term, term);
+}
+
+#[test]
+fn voter_without_any_space_starts_few_futile_elections() {
+    let mut cluster = local(3);
+    cluster.members.get_mut(&2).unwrap().free_space = FreeSpace::Exhausted;
+    write_for_seconds(&mut cluster, 3);
+    let term = cluster.raft(3).status_summary().term;
+
+    // The first refused vote shows that even the reserve is used up.
+    cluster.stopped.insert(1);
+    cluster.run(20_000);
+    let elections = cluster.raft(3).status_summary().term.0 - term.0;
+    assert!(elections <= 2, "{elections}");
 }
 
 #[test]
