@@ -102,14 +102,20 @@ async fn deploy(run: Arc<Run>, mut machine: Machine) -> Result<Arc<dyn AnyLedger
     let mut random = Random::new(run.seed ^ machine.edges.entropy.draw(), streams::PLAN);
 
     // A graceful shutdown stamps all that the member has applied.
-    let mut is_stamped = run.is_stamped.load(Relaxed);
+    let has_settled = run.is_stamped.load(Relaxed);
+    let mut is_stamped = has_settled;
     if !is_stamped && machine.config.start == Start::Join && random.one_in(2) {
         let node = machine.open_unwatched(Ledger::<Original>::new(is_defective)).await?;
         is_stamped = node.total().await.is_ok_and(|total| total > 0);
         node.shutdown().await;
     }
     if is_stamped {
-        check_refusals(&mut machine, is_defective).await;
+        check_swap_is_refused(&mut machine).await;
+    }
+
+    // The stamp of a member that may have reported a divergence refuses no build.
+    if is_stamped && (run.defective.is_none() || (has_settled && !is_defective)) {
+        check_fee_is_refused(&mut machine).await;
     }
 
     if random.one_in(2) {
@@ -132,16 +138,18 @@ async fn start<B: Build>(
     Ok(Arc::new(node))
 }
 
-/// Starts both harmful builds on a storage whose stamp covers a deposit.
-async fn check_refusals(machine: &mut Machine, is_defective: bool) {
+async fn check_swap_is_refused(machine: &mut Machine) {
+    let opened = machine.open_unwatched(Ledger::<Swapped>::new(false)).await;
+    let is_refused = matches!(opened, Err(OpenError::State(_)));
+    ensure(is_refused, REFUSED, || format!("machine {} opens with swapped variants", machine.id));
+}
+
+/// Starts a build with another fee on a storage whose stamp covers a deposit.
+async fn check_fee_is_refused(machine: &mut Machine) {
     count_event("harmful builds tried");
     let id = machine.id;
 
-    let swapped = machine.open_unwatched(Ledger::<Swapped>::new(is_defective)).await;
-    let is_refused = matches!(swapped, Err(OpenError::State(_)));
-    ensure(is_refused, REFUSED, || format!("machine {id} opens with swapped variants"));
-
-    let opened = machine.open_unwatched(Ledger::<HigherFee>::new(is_defective)).await;
+    let opened = machine.open_unwatched(Ledger::<HigherFee>::new(false)).await;
     let Ok(node) = opened else { return report!(REFUSED, "machine {id} fails before its replay") };
     match node.total().await {
         Ok(total) => report!(REFUSED, "machine {id} serves the total {total} with another fee"),

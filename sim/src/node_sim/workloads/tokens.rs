@@ -301,17 +301,16 @@ impl MemberSessions<'_> {
         let member = self.member.node;
         let sealer = self.sessions.sealer();
         let opener = self.sessions.opener();
-        let key_in_state = async |state| {
+        let active_key = async || {
             let list = request!(idempotent self.node, keys.list()).await?;
-            Ok::<_, SessionError>(
-                list.iter().rfind(|info| info.state == state).map(|info| info.key),
-            )
+            let active = list.iter().rfind(|info| info.state == KeyState::Active);
+            Ok::<_, SessionError>(active.map(|info| info.key))
         };
 
         // If the same key is active before and after the sealing, the token has that key.
-        let Some(key) = key_in_state(KeyState::Active).await? else { return Ok(None) };
+        let Some(key) = active_key().await? else { return Ok(None) };
         let Ok(token) = sealer.seal(&RESEALED_VALUE) else { return Ok(None) };
-        if key_in_state(KeyState::Active).await? != Some(key) {
+        if active_key().await? != Some(key) {
             return Ok(None);
         }
 
@@ -325,7 +324,9 @@ impl MemberSessions<'_> {
         let Ok(resealed) = sealer.reseal(&opened) else { return Ok(None) };
 
         request!(once self.node, keys.revoke(key)).await?;
-        ensure(key_in_state(KeyState::Revoked).await? == Some(key), REVOKED_REFUSED, || {
+        let list = request!(idempotent self.node, keys.list()).await?;
+        let is_listed = list.iter().any(|info| (info.key, info.state) == (key, KeyState::Revoked));
+        ensure(is_listed, REVOKED_REFUSED, || {
             format!("member {member} has revoked key {key}, but does not list it as revoked")
         });
 
