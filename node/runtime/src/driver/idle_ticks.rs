@@ -119,7 +119,7 @@ impl Driver {
 
     /// Whether this member waits for something that ticks retry or time out.
     fn has_unfinished_work(&self) -> bool {
-        // Once an outvoted member has handed over, only a new entry can end its problem.
+        // Once an outvoted member no longer leads, only a new entry can end its problem.
         let is_settled = self.cx.is_outvoted() && self.cx.raft.leader() != Some(self.cx.me);
 
         self.requests.has_proposals()

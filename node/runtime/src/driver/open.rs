@@ -420,7 +420,8 @@ async fn open_replica(
             // Another data member can supply a copy of the database.
             Err(ReplicaError::Lost(reason)) if !is_alone => {
                 tracing::warn!(node = me.node.0, "{reason}");
-                let (hold, stored) = (Some(Hold::Lost), Some(EntryId::ZERO));
+                let hold = Some(Hold::Lost);
+                let stored = Some(EntryId::ZERO);
                 Ok(OpenedReplica { replica, identity, hold, stored, executable })
             }
             result => {

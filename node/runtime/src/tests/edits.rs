@@ -245,7 +245,7 @@ async fn same_executable_reports_another_state_and_serves() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn outvoted_leader_hands_over_and_refuses_until_it_agrees_again() {
+async fn outvoted_leader_transfers_and_refuses_until_it_agrees_again() {
     let cluster = Cluster::<Scaled>::start(3).await;
     cluster.stop([3]).await;
     let odd = cluster.builder(3).open(Scaled { sum: 0, extra_factor: 1 }).await.unwrap();

@@ -73,7 +73,8 @@ impl Stamps {
             let may_refuse = stamp.executable != stamps.executable;
             stamps.awaited_replay = may_refuse.then_some(Index(stamp.index));
             if may_refuse && stamp.index < applier.read_floor().0 {
-                let (node, index) = (cx.config.node, stamp.index);
+                let node = cx.config.node;
+                let index = stamp.index;
                 tracing::warn!(node, "this build's replay can be checked only up to entry {index}");
             }
 
@@ -141,7 +142,7 @@ impl Stamps {
     fn send_newest(&mut self, cx: &Context) {
         let Some(stamp) = self.divergence.newest() else { return };
 
-        // A learner's stamps count for nobody, but the voters must know when to test theirs.
+        // A learner's stamps decide nothing, but the voters must know when to test theirs.
         let is_voter = |node| cx.raft.configuration().voters().any(|it| it.id.node == node);
         let is_own_needed = is_voter(cx.me.node);
 

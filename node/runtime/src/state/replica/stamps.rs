@@ -58,7 +58,8 @@ impl<S: StateMachine> Replica<S> {
         let version = shared.version();
 
         move || {
-            let (started_at, control) = (Instant::now(), JobControl::default());
+            let started_at = Instant::now();
+            let control = JobControl::default();
             let job = || with_version(version, || hash(&control));
             let digest = shared.views.run(&control, || job().map_err(|error| error.to_string()));
             Hashed { index, digest, cost: copy_time + started_at.elapsed(), is_contradicted: false }
