@@ -29,118 +29,46 @@ fn accepting(mut types: Types, edits: &Edits) -> Types {
 #[test]
 fn harmful_edits_are_named() {
     let roles = || {
-        build!(
-            enum T {
-                Grant(u64),
-                Revoke(u64),
-                Ban(u64),
-            }
-        )
+        build! { enum T { Grant(u64), Revoke(u64), Ban(u64) } }
     };
     let row = || {
-        build!(
-            struct T {
-                id: u32,
-                level: u8,
-                users: Vec<Option<Box<T>>>,
-            }
-        )
+        build! { struct T { id: u32, level: u8, users: Vec<Option<Box<T>>> } }
     };
     for (old, new, expected) in [
         (
             roles(),
-            build!(
-                enum T {
-                    Revoke(u64),
-                    Grant(u64),
-                }
-            ),
+            build! { enum T { Revoke(u64), Grant(u64) } },
             "0 of `Command` was `Grant` and is",
         ),
         (
             roles(),
-            build!(
-                enum T {
-                    Grant(u64),
-                    Ban(u64),
-                }
-            ),
+            build! { enum T { Grant(u64), Ban(u64) } },
             "variant 1 of `Command` was `Revoke`",
         ),
-        (
-            roles(),
-            build!(
-                enum T {
-                    Grant(i64),
-                }
-            ),
-            "`Command.Grant` was an unsigned integer",
-        ),
-        (
-            roles(),
-            build!(
-                enum T {
-                    Grant(u64, bool),
-                }
-            ),
-            "is now a struct or a tuple",
-        ),
+        (roles(), build! { enum T { Grant(i64) } }, "`Command.Grant` was an unsigned integer"),
+        (roles(), build! { enum T { Grant(u64, bool) } }, "is now a struct or a tuple"),
+        (row(), build! { struct T { level: u32, id: u8, users: Vec<Option<Box<T>>> } }, "field 0"),
         (
             row(),
-            build!(
-                struct T {
-                    level: u32,
-                    id: u8,
-                    users: Vec<Option<Box<T>>>,
-                }
-            ),
-            "field 0",
-        ),
-        (
-            row(),
-            build!(
-                struct T {
-                    id: u32,
-                    level: u16,
-                    users: Vec<Option<Box<T>>>,
-                }
-            ),
+            build! { struct T { id: u32, level: u16, users: Vec<Option<Box<T>>> } },
             "was a `u8`",
         ),
+        (row(), build! { struct T { id: u32, level: u8, users: Vec<T> } }, "was an `Option`"),
         (
             row(),
-            build!(
-                struct T {
-                    id: u32,
-                    level: u8,
-                    users: Vec<Box<T>>,
-                }
-            ),
-            "was an `Option`",
-        ),
-        (
-            row(),
-            build!(
+            build! {
                 struct T {
                     id: u32,
                     #[serde(skip)]
                     level: u8,
                     users: Vec<Option<Box<T>>>,
                 }
-            ),
+            },
             "`Command` had `{ id, level, users }` and now has `{ id, users }`",
         ),
         (
-            build!(
-                struct T {
-                    row: Row,
-                }
-                struct Row {
-                    a: u8,
-                    b: u8,
-                }
-            ),
-            build!(
+            build! { struct T { row: Row } struct Row { a: u8, b: u8 } },
+            build! {
                 struct T {
                     row: Row,
                     #[serde(default)]
@@ -150,7 +78,7 @@ fn harmful_edits_are_named() {
                     a: u8,
                     b: u8,
                 }
-            ),
+            },
             "had `{ row }` and now has `{ row, more }`",
         ),
         (
@@ -167,27 +95,17 @@ fn harmful_edits_are_named() {
 
 #[test]
 fn harmless_edits_pass_in_both_directions() {
-    let old = build!(
-        enum T {
-            SetKey { user_id: u32, key: Vec<u8> },
-            Clear,
-        }
-    );
+    let old = build! { enum T { SetKey { user_id: u32, key: Vec<u8> }, Clear } };
     for new in [
-        build!(
+        build! {
             enum T {
                 SetKey { user_id: u32, key: Vec<u8> },
                 Clear,
                 Appended(String),
             }
-        ),
-        build!(
-            enum T {
-                SetKey { user_id: u128, key: bytes::Bytes },
-                Clear,
-            }
-        ),
-        build!(
+        },
+        build! { enum T { SetKey { user_id: u128, key: bytes::Bytes }, Clear } },
+        build! {
             enum T {
                 SetKey(Key),
                 Clear,
@@ -197,24 +115,10 @@ fn harmless_edits_pass_in_both_directions() {
                 key: Vec<u8>,
             }
             struct Id(u64);
-        ),
-        build!(
-            enum T {
-                SetKey(Id, BTreeSet<u8>),
-                Clear,
-            }
-            struct Id {
-                number: u32,
-            }
-        ),
-        build!(
-            enum T {
-                #[serde(alias = "SetKey")]
-                Put(u32, Vec<u8>),
-                Clear,
-            }
-        ),
-        build!(
+        },
+        build! { enum T { SetKey(Id, BTreeSet<u8>), Clear } struct Id { number: u32 } },
+        build! { enum T { #[serde(alias = "SetKey")] Put(u32, Vec<u8>), Clear } },
+        build! {
             enum T {
                 SetKey {
                     #[serde(alias = "user_id")]
@@ -223,14 +127,14 @@ fn harmless_edits_pass_in_both_directions() {
                 },
                 Clear,
             }
-        ),
-        build!(
+        },
+        build! {
             #[serde(rename_all = "kebab-case", rename_all_fields = "camelCase")]
             enum T {
                 SetKey { user_id: u32, key: Vec<u8> },
                 Clear,
             }
-        ),
+        },
         build!(3: enum T {
             SetKey { user_id: u32, #[serde(with = "Since::<1>")] age: u8, key: Vec<u8> },
             Clear { #[serde(with = "Since::<3>")] is_forced: bool },
@@ -243,45 +147,18 @@ fn harmless_edits_pass_in_both_directions() {
 #[test]
 fn accepted_edit_excuses_no_later_one() {
     let first = || {
-        build!(
-            enum T {
-                Grant,
-                Revoke,
-            }
-        )
+        build! { enum T { Grant, Revoke } }
     };
-    let renamed = build!(
-        enum T {
-            Allow,
-            Revoke,
-        }
-    );
+    let renamed = build! { enum T { Allow, Revoke } };
     let edits = renamed.check(&first()).unwrap_err();
     assert!(edits.to_string().ends_with("add \"2978e452\" to `ACCEPTED_CHANGES`"), "{edits}");
 
     let renamed = accepting(renamed, &edits);
     assert_eq!((renamed.check(&first()), first().check(&renamed)), (Ok(()), Ok(())));
-    let appended = accepting(
-        build!(
-            enum T {
-                Allow,
-                Revoke,
-                Ban,
-            }
-        ),
-        &edits,
-    );
+    let appended = accepting(build! { enum T { Allow, Revoke, Ban } }, &edits);
     assert_eq!(appended.check(&first()), Ok(()));
 
-    let later = accepting(
-        build!(
-            enum T {
-                Allow,
-                Ban,
-            }
-        ),
-        &edits,
-    );
+    let later = accepting(build! { enum T { Allow, Ban } }, &edits);
     assert!(later.check(&renamed).is_err() && later.check(&first()).is_err());
     let second_edits = later.check(&renamed).unwrap_err();
     assert_eq!(accepting(later, &second_edits).check(&first()), Ok(()), "the ids combine");
@@ -290,20 +167,8 @@ fn accepted_edit_excuses_no_later_one() {
 
 #[test]
 fn rollback_lacks_a_variant_or_a_version() {
-    let old = build!(
-        enum T {
-            Grant,
-        }
-    );
-    for new in [
-        build!(
-            enum T {
-                Grant,
-                Revoke,
-            }
-        ),
-        build!(1: enum T { Grant }),
-    ] {
+    let old = build! { enum T { Grant } };
+    for new in [build! { enum T { Grant, Revoke } }, build!(1: enum T { Grant })] {
         assert_eq!((old.is_rollback_from(&new), new.is_rollback_from(&old)), (true, false));
     }
 }
@@ -334,12 +199,7 @@ fn what_cannot_be_traced_is_a_gap() {
         }
     }
 
-    let invite = build!(
-        enum T {
-            Invite(Never, bool),
-            Named { never: Never, flag: bool },
-        }
-    );
+    let invite = build! { enum T { Invite(Never, bool), Named { never: Never, flag: bool } } };
     assert_eq!(invite.gaps(), ["Command.Invite.1"]);
     assert_eq!(types::<serde_json::Value>(0).gaps(), ["Command"]);
 }
@@ -365,26 +225,13 @@ fn oversized_types_lose_their_oldest_versions() {
     let old = build!(1: struct T { id: u8, #[serde(with = "Since::<1>")] age: u8 });
     let bytes = old.encode().len();
     let trimmed = old.within(bytes - 1);
-    assert_eq!(
-        build!(
-            struct T {
-                other: bool,
-            }
-        )
-        .check(&trimmed),
-        Ok(())
-    );
+    assert_eq!(build! { struct T { other: bool } }.check(&trimmed), Ok(()));
     assert!(build!(1: struct T { other: bool }).check(&trimmed).is_err());
 }
 
 /// A change of the tracer or of a collection's field names would refuse stored data.
 #[test]
 fn stored_types_keep_their_encoding() {
-    let current = build!(
-        struct T {
-            rows: Table<String, u64>,
-            events: Outbox<bool>,
-        }
-    );
+    let current = build! { struct T { rows: Table<String, u64>, events: Outbox<bool> } };
     assert_eq!(current.digest(), 14_721_669_793_299_345_805);
 }
