@@ -7,8 +7,8 @@
 mod ledger;
 
 use crate::common::random::Random;
-use crate::node_sim::context::findings::{self, count_event, ensure, now, report};
-use crate::node_sim::context::wait_until;
+use crate::node_sim::context::findings::{self, Findings, count_event, ensure, now, report};
+use crate::node_sim::context::{RunState, wait_until};
 use crate::node_sim::schedule::{Settings, address, streams};
 use crate::node_sim::world::host::{ProcessFault, switch_off};
 use crate::node_sim::world::machines::{FaultInjector, Machine, Machines, ServiceError};
@@ -69,7 +69,7 @@ async fn run_phases(run: &Run, cluster: &Cluster, mut random: Random) {
     while now() < FAULTS_END_MICROS {
         let (account, amount) = (random.pick(&[1, 2, 3, 4, 5]), random.pick(&amounts));
         let member = cluster.any().await;
-        spawn_local(async move { member.deposit(account, amount).await.is_ok() });
+        spawn_local(deposit(member, account, amount));
         sleep(Duration::from_millis(random.pick(&[1, 10, 30, 100, 400]))).await;
     }
     for injector in injectors {
@@ -94,6 +94,13 @@ async fn run_phases(run: &Run, cluster: &Cluster, mut random: Random) {
     wait_for_members(cluster).await;
     sleep(STAMP_TIME).await;
     check_divergence(cluster, run.defective).await;
+}
+
+async fn deposit(member: Arc<dyn AnyLedger>, account: u8, amount: u32) {
+    Findings::with(|findings| findings.operations.started += 1);
+    if member.deposit(account, amount).await.is_ok() {
+        Findings::with(|findings| findings.operations.completed += 1);
+    }
 }
 
 /// Starts a member with a right build. Often an operator has first tried the harmful ones.

@@ -267,12 +267,15 @@ fn compare_space(member: &Member, report: &MemberReport) -> Verdict {
         return Ok(());
     }
 
-    let space = report.disk_space.ok_or("the disk has a size")?;
+    let free_bytes = member.disk().attach().free_bytes();
+    let Some(space) = report.disk_space else {
+        return unless(free_bytes.is_some(), "the disk has a size");
+    };
     let used_bytes = member.used_bytes();
 
     each_field(&space, &[], |field| {
         Some(match field {
-            "free_bytes" => equal(Some(space.free_bytes), member.disk().attach().free_bytes()),
+            "free_bytes" => equal(Some(space.free_bytes), free_bytes),
             "used_bytes" => equal(space.used_bytes, used_bytes),
             "state_bytes" => unless(!uses_store() && space.state_bytes > used_bytes, "it is less"),
             "state_bytes_max" => {
