@@ -55,6 +55,8 @@ pub struct StateHasher {
     is_stamp: bool,
     /// Whether the default `hash_state` has added a snapshot.
     has_snapshot: bool,
+    /// Whether a string holds a JSON object, which shows a new field even before its version.
+    has_json: bool,
     /// Set only by `FieldDigests::of`, whose digests never leave the process.
     fields: Option<FieldDigests>,
 }
@@ -95,6 +97,7 @@ impl StateHasher {
             is_cancelled,
             is_stamp: false,
             has_snapshot: false,
+            has_json: false,
             fields: None,
         }
     }
@@ -176,7 +179,7 @@ impl StateHasher {
     #[must_use]
     pub fn stamp(&self, version: u32) -> StateDigest {
         let Digest { exact, unordered } = self.comparable_total();
-        let is_own_method = !self.has_snapshot || self.order == Order::Opaque;
+        let is_own_method = !self.has_snapshot || self.has_json || self.order == Order::Opaque;
         let own_method = is_own_method.then_some(version);
         StateDigest { exact, unordered, own_method, reliability: None }
     }

@@ -223,5 +223,8 @@ mod tests {
         let upgraded = StateDigest { own_method: Some(1), ..second };
         assert_eq!(first.compare(&upgraded), Agreement::Unknown);
         assert_eq!(tested(String::from("{}")).own_method, Some(0));
+
+        let own_method = |text: &str| tested(vec![text.to_owned()]).own_method;
+        assert_eq!([r#"{"a":1}"#, "a"].map(own_method), [Some(0), None]);
     }
 }

@@ -127,6 +127,7 @@ impl<'a> Serializer for &'a mut StateHasher {
 
     #[inline]
     fn serialize_str(self, value: &str) -> Done {
+        self.has_json |= value.starts_with("{\"") || value.starts_with("[{\"");
         self.bytes(value.as_bytes(), complexity::SCALAR)
     }
 
