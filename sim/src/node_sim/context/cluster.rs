@@ -30,6 +30,8 @@ struct ClusterState {
     terms: BTreeMap<u64, Vec<(u64, u64)>>,
     /// For each member, how often its durable index has advanced.
     syncs: BTreeMap<u64, u64>,
+    /// The time of each member's latest sync, in microseconds.
+    synced_at: BTreeMap<u64, u64>,
     term_waiters: TermWaiters,
     /// For each member whose process has ever ended, its number of syncs at the latest end.
     ended: BTreeMap<u64, u64>,
@@ -198,6 +200,7 @@ fn record_change(member: MemberId, status: &StatusSummary, state: State) {
         // that waits for one.
         if before.as_ref().is_some_and(|before| before.durable < state.durable) {
             *cluster.syncs.entry(node).or_default() += 1;
+            cluster.synced_at.insert(node, super::findings::now());
         }
         if before.as_ref().is_some_and(|before| before.term < state.term)
             && let Some(term_waiters) = cluster.term_waiters.remove(&node)
@@ -294,6 +297,12 @@ pub(crate) async fn wait_for_next_term(node: u64) {
 /// Returns how often a member's durable index has advanced.
 pub(crate) fn sync_count(node: u64) -> u64 {
     ClusterState::with(|cluster| cluster.syncs.get(&node).copied().unwrap_or(0))
+}
+
+/// Returns the microseconds since a member's durable index has last advanced.
+pub(crate) fn micros_since_sync(node: u64) -> u64 {
+    let synced_at = ClusterState::with(|cluster| cluster.synced_at.get(&node).copied());
+    super::findings::now() - synced_at.unwrap_or(0)
 }
 
 /// Returns whether a member's current process has synced an entry.

@@ -27,6 +27,8 @@ const OPTIONAL: &str = "error_causes writes disk_space deliveries incarnations s
 /// The documented sync time from which a disk is slow, and the syncs of which it is the median.
 const SLOW_SYNC: Duration = Duration::from_millis(100);
 const MEASURED_SYNCS: u64 = 5;
+/// A member forgets its sync time after 30 s without a write, and its clock may be fast.
+const SYNC_EXPIRY_MICROS: u64 = 27_000_000;
 /// The factor by which a reported sync time may differ from the true one. A write that begins a
 /// segment takes several syncs.
 const SYNC_TOLERANCE: u32 = 4;
@@ -165,6 +167,10 @@ impl Truth<'_> {
         let writes = writes.ok_or("a member reports its own writes")?;
         let (reported, actual) = (Duration::from_millis(writes.sync_ms), sync_time(id));
 
+        // A sync is measured in ticks, and even the fastest may span one.
+        let tick = activity::intervals(id).tick;
+        let may_have_expired = cluster::micros_since_sync(id) >= SYNC_EXPIRY_MICROS;
+
         let core = cluster::state(id).filter(|core| core.role == "leader");
         let is_waiting = core.is_some_and(|core| core.commit < core.last);
         let is_slow = configured(self.members).any(|other| !sync_time(other.node).is_zero());
@@ -174,15 +180,15 @@ impl Truth<'_> {
                 "sync_ms" if cluster::sync_count(id) < self.earlier_syncs[&id] + MEASURED_SYNCS => {
                     Ok(())
                 }
+                "sync_ms" if reported.is_zero() && may_have_expired => Ok(()),
                 "sync_ms" => {
                     let jobs = Duration::from_micros(self.plan.settings.disk_high) + SLOW_SYNC / 4;
                     let tolerated = actual / SYNC_TOLERANCE..=(actual + jobs) * SYNC_TOLERANCE;
-                    let tick = activity::intervals(id).tick;
                     let is_wrong =
                         !tolerated.contains(&reported) && reported.abs_diff(actual) > tick;
                     unless(is_wrong, &format!("a sync takes {actual:?}"))
                 }
-                "disk_slow" => equal(writes.disk_slow, reported >= SLOW_SYNC),
+                "disk_slow" => equal(writes.disk_slow, reported >= SLOW_SYNC && reported > tick),
                 "commit_wait_ms" => unless(writes.commit_wait_ms > 0 && !is_waiting, "none waits"),
                 "commit_stalled" if is_slow && is_waiting => Ok(()),
                 "commit_stalled" => equal(writes.commit_stalled, is_waiting),
