@@ -11,8 +11,8 @@ pub const OUTAGE_MS_MIN: u64 = 3_000;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct WriteHealth {
-    /// The median duration of the log's last five syncs in milliseconds, to the nearest tick. It is 0
-    /// after 30 s without a write.
+    /// The median duration of the log's last five syncs in milliseconds, to the nearest tick.
+    /// It is 0 after 30 s without a write.
     pub sync_ms: u64,
     /// Whether `sync_ms` is long enough to need an operator's attention.
     pub disk_slow: bool,
