@@ -78,10 +78,14 @@ fn revoked_token_stays_refused_after_restart() {
     assert!(output.starts_with(&expected), "{output}");
 
     cluster.kill(1);
-    assert!(cluster.holm(1, "inspect log node1/data").ok().contains("revoke tokens"));
     cluster.restart(1);
     run_as(&cluster, &leaked, "kv list").fails(1, "the token is revoked");
     run_as(&cluster, &admin, "counter add n").ok();
+
+    // The listing ends at the commit hint, which only a clean stop is sure to have written.
+    cluster.stop(1).unwrap();
+    assert_eq!(cluster.wait_for_exit(1), Some(0));
+    assert!(cluster.holm(1, "inspect log node1/data").ok().contains("revoke tokens"));
 }
 
 #[test]
