@@ -180,8 +180,7 @@ impl StateHasher {
     pub fn stamp(&self, version: u32) -> StateDigest {
         let Digest { exact, unordered } = self.comparable_total();
         let is_own_method = !self.has_snapshot || self.has_json || self.order == Order::Opaque;
-        let own_method = is_own_method.then_some(version);
-        StateDigest { exact, unordered, own_method, reliability: None }
+        StateDigest { exact, unordered, is_own_method, version, reliability: None }
     }
 
     /// Returns the digests of all added values. A difference of the `unordered` digests counts as

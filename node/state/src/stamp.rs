@@ -48,9 +48,11 @@ pub struct StateDigest {
     pub exact: u64,
     /// The hash that equal states have in any order.
     pub unordered: u64,
-    /// The build's `STATE_VERSION` if the application hashes or encodes the state itself, because
-    /// a build of another version may then hash the same state differently.
-    pub own_method: Option<u32>,
+    /// Whether the application hashes or encodes the state itself. A build of another version may
+    /// then hash the same state differently.
+    pub is_own_method: bool,
+    /// The build's `STATE_VERSION`.
+    pub version: u32,
     /// The result of the test, if there was one.
     pub reliability: Option<Reliability>,
 }
@@ -126,7 +128,7 @@ impl StateDigest {
         if self.exact == other.exact {
             return Agreement::Same;
         }
-        if self.own_method != other.own_method {
+        if self.version != other.version && (self.is_own_method || other.is_own_method) {
             return Agreement::Unknown;
         }
 
@@ -220,11 +222,15 @@ mod tests {
         let (first, second) = (tested(b"{a:1}".to_vec()), tested(b"{a:1,b:0}".to_vec()));
         assert_eq!(first.compare(&second), Agreement::OtherOrder);
 
-        let upgraded = StateDigest { own_method: Some(1), ..second };
+        let upgraded = StateDigest { version: 1, ..second };
         assert_eq!(first.compare(&upgraded), Agreement::Unknown);
-        assert_eq!(tested(String::from("{}")).own_method, Some(0));
+        assert!(tested(String::from("{}")).is_own_method);
+    }
 
-        let own_method = |text: &str| tested(vec![text.to_owned()]).own_method;
-        assert_eq!([r#"{"a":1}"#, "a"].map(own_method), [Some(0), None]);
+    #[test]
+    fn json_text_in_one_state_hides_no_difference_within_a_version() {
+        let [json, plain] = [r#"{"a":1}"#, "a"].map(|text| tested(vec![text.to_owned()]));
+        assert_eq!(json.compare(&plain), Agreement::Different);
+        assert_eq!(json.compare(&StateDigest { version: 1, ..plain }), Agreement::Unknown);
     }
 }

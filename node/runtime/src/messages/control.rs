@@ -728,7 +728,13 @@ mod tests {
         let report = bytes(1, &report.concat(), b"");
         let decoded =
             ControlMessage::Report(Epoch(5), Report::decode(&report[9..]).unwrap().encode());
-        let digest = StateDigest { exact: 1, unordered: 2, own_method: Some(3), reliability: None };
+        let digest = StateDigest {
+            exact: 1,
+            unordered: 2,
+            is_own_method: true,
+            version: 3,
+            reliability: None,
+        };
         let stamp = Stamp { index: 9, digest, executable: 4, is_contradicted: true };
         vec![
             (ControlMessage::Stamp(stamp), vec![40, 9, 1, 2, 1, 3, 0, 4, 1]),

@@ -9,7 +9,13 @@ struct View(Divergence, BTreeSet<NodeId>);
 /// Returns a tested stamp. States with the same tens differ only in order.
 fn stamp(index: u64, state: u64) -> Stamp {
     let reliability = Some(Reliability::Exact);
-    let digest = StateDigest { exact: state, unordered: state / 10, own_method: None, reliability };
+    let digest = StateDigest {
+        exact: state,
+        unordered: state / 10,
+        is_own_method: false,
+        version: 0,
+        reliability,
+    };
     Stamp { index, digest, executable: 0, is_contradicted: false }
 }
 
