@@ -60,9 +60,8 @@ impl PromiseRecord {
         if self.files.contains(&promise) {
             raft.step(Input::MetadataSaved);
 
-            // A shorter promise has no effect any more, so a failed removal does no harm.
             for shorter in self.files.extract_if(.., |millis| *millis < promise) {
-                let _ = disk.remove(&file_name(shorter));
+                remove_outdated(disk, shorter);
             }
         }
         Ok(())
@@ -84,11 +83,21 @@ impl PromiseRecord {
         }
 
         let job_disk = Arc::clone(disk);
-        let remove =
-            move || outdated.into_iter().try_for_each(|millis| job_disk.remove(&file_name(millis)));
-        // Ignore errors: a leftover file only delays the first vote after the next restart.
+        let remove = move || {
+            for millis in outdated {
+                remove_outdated(&*job_disk, millis);
+            }
+            Ok(())
+        };
         disk.run(Box::new(remove), Box::new(drop));
     }
+}
+
+/// Tries twice to remove a file. One that remains at most delays the first vote after the next
+/// start, which removes it.
+fn remove_outdated(disk: &dyn Disk, millis: u64) {
+    let name = file_name(millis);
+    let _ = disk.remove(&name).or_else(|_| disk.remove(&name));
 }
 
 fn storage_error(error: std::io::Error) -> OpenError {

@@ -104,7 +104,8 @@ excuses! {
     LoadNeedsSpace: "docs/guide/databases.md",
         "member whose disk is full when it loads the copy stops";
     FailedRemoval: "docs/guide/memory.md",
-        "A temporary file that the disk keeps refusing to remove may stay until the next start.";
+        "A temporary or outdated file that the disk keeps refusing to remove may stay until the \
+         next start.";
     NewLogNeedsSpace: "docs/internals/wal-format.md",
         "A new or salvaged log does need space.";
     OutdatedSyncPoint: "docs/guide/guarantees.md",

@@ -301,11 +301,12 @@ impl Member {
         self.disk().attach().list().expect("a new handle works")
     }
 
-    /// Like [`file_names`](Self::file_names), without the temporary files that the disk has refused
-    /// to remove.
+    /// Like [`file_names`](Self::file_names), without the temporary or outdated files that the disk
+    /// keeps refusing to remove.
     pub(crate) fn kept_file_names(&self) -> Vec<String> {
         let mut names = self.file_names();
-        names.retain(|name| !(is_temporary(name) && calls::is_unremovable(self.node, name)));
+        let may_remain = |name: &str| is_temporary(name) || name.starts_with("promise-");
+        names.retain(|name| !(may_remain(name) && calls::is_unremovable(self.node, name)));
         names
     }
 
