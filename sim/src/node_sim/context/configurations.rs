@@ -215,6 +215,11 @@ impl Configuration {
             voters.is_empty() || healthy_count > voters.len() / 2
         })
     }
+
+    /// Like [`has_quorum`](Self::has_quorum), but assumes no promotion of a joining member.
+    pub(crate) fn has_quorum_now(&self, is_healthy: impl Fn(u64) -> bool) -> bool {
+        self.has_quorum(|member| member.role == Joining || is_healthy(member.node))
+    }
 }
 
 const NAME: &str = "new incarnations start as learners";

@@ -58,7 +58,7 @@ impl Truth<'_> {
         let is_linked = |id| routes.is_some_and(|routes| reaches(routes, collector, id));
         let has_quorum = |counts: &dyn Fn(u64) -> bool| {
             let in_force = configurations::in_force();
-            !in_force.is_empty() && in_force.iter().all(|it| it.has_quorum(|it| counts(it.node)))
+            !in_force.is_empty() && in_force.iter().all(|it| it.has_quorum_now(counts))
         };
         let has_data = |id| {
             self.is_accepted(self.member(id)) && !configurations::in_log(id).members.is_empty()
@@ -126,7 +126,7 @@ impl Truth<'_> {
         }
 
         let is_usable = |id| graph.contains(id) && !self.has_failed_disk(id);
-        let has_quorum = configurations::latest_committed().has_quorum(|it| is_usable(it.node));
+        let has_quorum = configurations::latest_committed().has_quorum_now(is_usable);
         let is_available = diagnosis.verdict != diagnosis::Verdict::Unavailable;
         let is_wrong = if is_available { !has_quorum } else { self.serves(collector) };
         require(routes.is_none() || !is_wrong, || format!("is wrongly `{}`", diagnosis.verdict))

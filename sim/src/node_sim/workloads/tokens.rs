@@ -322,6 +322,7 @@ impl MemberSessions<'_> {
             format!("member {member} has replaced key {key}, but does not ask to reseal its token")
         });
         let Ok(resealed) = sealer.reseal(&opened) else { return Ok(None) };
+        let Some(newest_key) = active_key().await? else { return Ok(None) };
 
         request!(once self.node, keys.revoke(key)).await?;
         let list = request!(idempotent self.node, keys.list()).await?;
@@ -331,8 +332,16 @@ impl MemberSessions<'_> {
         });
 
         let result = self.present(&resealed, LeaderCheck::IfUnknown).await;
-        let is_valid =
+        let mut is_valid =
             matches!(result, OpenResult::Opened(RESEALED_VALUE) | OpenResult::Inconclusive);
+
+        // Another client may have revoked the key of the new token too.
+        if result == OpenResult::Refused {
+            let list = request!(idempotent self.node, keys.list()).await?;
+            let resealing_keys = key + 1..=newest_key;
+            let mut candidates = list.iter().filter(|info| resealing_keys.contains(&info.key));
+            is_valid = candidates.any(|info| info.state == KeyState::Revoked);
+        }
         ensure(is_valid, VALID_ACCEPTED, || {
             format!("member {member} refuses a token that it resealed before revoking key {key}")
         });
