@@ -136,7 +136,7 @@ impl Requests {
         self.commit_notifications.set_callers(peer.node, Callers::Possible);
 
         // Requests and responses in transit may have been lost with the connection.
-        self.rpc.fail_calls_to(peer.node);
+        self.rpc.on_disconnect(peer.node);
         if cx.raft.leader() == Some(peer) {
             self.proposals.retry_forwarded();
         }

@@ -21,6 +21,19 @@ async fn call_reaches_member_that_serves_calls() {
     assert_eq!(refused, Err(RpcError::Refused(CallError::Unserved)));
 }
 
+#[tokio::test(start_paused = true)]
+async fn lost_connection_cancels_the_call_at_both_ends() {
+    let cluster = Cluster::<Counter>::start(2).await;
+    let mut calls = cluster[2].serve_calls().await;
+    let serve = async {
+        let call = calls.recv().await.unwrap();
+        cluster.isolate(2);
+        tokio::time::timeout(TIMEOUT, call.cancellation.wait()).await.is_ok()
+    };
+    let results = tokio::join!(cluster[1].call(2, "ping".into(), 2 * TIMEOUT), serve);
+    assert_eq!(results, (Err(RpcError::Unknown), true));
+}
+
 /// Calls `block_on`, which panics on a thread that runs async code.
 fn block() -> u8 {
     Handle::current().block_on(async { 7 })

@@ -248,8 +248,9 @@ impl Rpc {
     }
 
     /// Fails all outgoing calls to a peer whose connection was lost, because their responses may
-    /// never arrive.
-    pub(crate) fn fail_calls_to(&mut self, peer: NodeId) {
+    /// never arrive. The peer does the same, so its incoming calls are cancelled.
+    pub(crate) fn on_disconnect(&mut self, peer: NodeId) {
+        self.serving.retain(|id, _| id.member.node != peer);
         for (_, call) in self.calls.extract_if(.., |_, call| call.to == peer) {
             call.caller.fail(CallError::Broken);
         }
