@@ -5,6 +5,7 @@ use super::disturbances::run_time;
 use holm_runtime::Config;
 use std::collections::BTreeMap;
 use std::fmt;
+use std::sync::Arc;
 use std::time::Duration;
 
 /// Something that a member does. A number is the id of the peer concerned.
@@ -131,5 +132,22 @@ impl fmt::Display for Activity {
             Self::MissingPeerWarning(peer) => write!(f, "warnings that member {peer} is missing"),
             Self::MissingLeaderWarning => write!(f, "warnings that there is no leader"),
         }
+    }
+}
+
+/// The callers that wait for a snapshot on each member.
+#[derive(Default)]
+pub(crate) struct RemoteSnapshots(BTreeMap<u64, Arc<()>>);
+
+impl RunState for RemoteSnapshots {}
+
+impl RemoteSnapshots {
+    /// Counts a caller until the result is dropped.
+    pub(crate) fn begin(member: u64) -> Arc<()> {
+        Self::with(|waiting| Arc::clone(waiting.0.entry(member).or_default()))
+    }
+
+    pub(crate) fn count(member: u64) -> usize {
+        Self::with(|waiting| waiting.0.get(&member).map_or(0, |it| Arc::strong_count(it) - 1))
     }
 }

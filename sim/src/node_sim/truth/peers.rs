@@ -242,9 +242,7 @@ impl Truth<'_> {
             let voters = configurations::latest_committed();
             let routes = self.graph(&loss.members);
             let has_quorum = machines().any(|center| {
-                voters.has_quorum(|it| {
-                    reaches(&routes, center, it.node) && !unusable.contains(&it.node)
-                })
+                voters.has_quorum_now(|id| reaches(&routes, center, id) && !unusable.contains(&id))
             });
             require(has_quorum || !loss.keeps_quorum, || {
                 format!("`losses` claims a quorum after losing {loss}, but none would remain")

@@ -1,6 +1,7 @@
 //! The rules for a member's tasks, and for the resources that have a `Limit`.
 
 use super::{NAME, Truth, Verdict, require};
+use crate::node_sim::context::activity::RemoteSnapshots;
 use crate::node_sim::context::findings::{count_event, ensure, has_violation, report};
 use crate::node_sim::context::usage;
 use crate::node_sim::workloads::clients::tolerate;
@@ -43,13 +44,15 @@ const UNCOMPARED: [Limit; 20] = [
 const QUERIES_MAX: usize = 10;
 
 impl Truth<'_> {
-    /// Each line of Holm has one task that still runs, or else a few for each machine.
+    /// Each line of Holm has one task that still runs, or else a few for each machine, or one for
+    /// each caller that waits.
     pub(super) fn compare_tasks(&self, member: &Member) -> Verdict {
         let machines = usize::try_from(self.plan.settings.members).expect("small value");
         for (place, count) in count_tasks(member.node) {
             let count_max = match () {
                 () if place.contains("queries") => machines * QUERIES_MAX,
                 () if place.contains("transport") => machines,
+                () if place.contains("maintenance") => RemoteSnapshots::count(member.node).max(1),
                 () => 1,
             };
             require(count <= count_max, || format!("there are {count} {place}"))?;

@@ -7,6 +7,7 @@
 use super::rpc::check_unanswered;
 use crate::common::excuse::Excuse;
 use crate::node_sim::checkers::log_time::{last_index, time_at};
+use crate::node_sim::context::activity::RemoteSnapshots;
 use crate::node_sim::context::findings::{count_event, ensure};
 use crate::node_sim::context::limits;
 use crate::node_sim::world::register::Register;
@@ -38,6 +39,7 @@ pub(super) async fn check_remote_calls(node: &Node<Register>, other: u64) {
     count_event("remote statuses");
 
     // The checkers of restarts and transfers cover the snapshot's content.
+    let _waiting = RemoteSnapshots::begin(other);
     if node.handle().snapshot_on(other).await.is_ok() {
         count_event("remote snapshots");
     }
