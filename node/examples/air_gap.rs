@@ -134,7 +134,7 @@ async fn run() -> Result<(Option<u32>, [Outcome<bool>; 2]), Error> {
     let accepts = vec!["parts/".into()];
     depot.add("ship", Policy { gives, accepts, ..Policy::new(ship.key.public()) }).await?;
     ship.add("depot", Policy::new(depot.key.public())).await?;
-    depot.node.propose(Command::Count("parts/pump".into(), 10)).await?;
+    let _ = depot.node.propose(Command::Count("parts/pump".into(), 10)).await?;
 
     for quantity in [3, 99] {
         let epoch = ship.node.epoch().await?;

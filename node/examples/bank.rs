@@ -146,7 +146,7 @@ async fn main() -> StateResult<()> {
     let builder = NodeBuilder::from_dir("bank-cluster/node1")?;
     let node = builder.form_if_new(true).join_if_formed(true).open(Durable::new(bank)).await?;
 
-    node.propose(Deposit { account: ACCOUNT, amount: 100 }).await?;
+    let _ = node.propose(Deposit { account: ACCOUNT, amount: 100 }).await?;
     println!("{}", node.read(|bank| bank.balance(ACCOUNT)).await??);
 
     node.shutdown().await;

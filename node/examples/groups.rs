@@ -131,7 +131,7 @@ async fn run() -> Result<Vec<i64>, Box<dyn Error>> {
 
     let mut counters = Vec::new();
     for (by, (writer, reader)) in (10..).step_by(10).zip(machines[0].iter().zip(&machines[2])) {
-        writer.propose(Command::Add { name: "visits".into(), by }).await?;
+        let _ = writer.propose(Command::Add { name: "visits".into(), by }).await?;
         counters.push(reader.read(|store| store.counter("visits")).await?);
     }
     Ok(counters)

@@ -45,11 +45,6 @@ impl StateMachine for Routes {
     fn restore(snapshot: Self) -> Self {
         snapshot
     }
-
-    /// Ensures that no revision repeats after a restore or recovery.
-    fn on_new_epoch(&mut self, floor: u64) {
-        self.0.raise_revision(floor);
-    }
 }
 
 /// A proxy's local copy of the routes.
@@ -136,7 +131,7 @@ async fn run() -> Result<Vec<String>, Box<dyn Error>> {
         proxies.push(Proxy::start(config).await?);
     }
 
-    proxies[0].node.propose(("/".into(), Some(shop))).await?;
+    let _ = proxies[0].node.propose(("/".into(), Some(shop))).await?;
     let mut responses = Vec::new();
     for proxy in &mut proxies {
         responses.push(proxy.request(1, "/blog/1").await?);
@@ -149,7 +144,7 @@ async fn run() -> Result<Vec<String>, Box<dyn Error>> {
     drop(proxies.remove(position));
 
     let client = proxies[0].node.client();
-    client.propose_within(TIMEOUT, ("/blog/".into(), Some(blog))).await?;
+    let _ = client.propose_within(TIMEOUT, ("/blog/".into(), Some(blog))).await?;
     for proxy in &mut proxies {
         responses.push(proxy.request(2, "/blog/1").await?);
         responses.push(proxy.request(2, "/cart").await?);

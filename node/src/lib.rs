@@ -139,7 +139,7 @@
 //! | propose and query from a program that is not a member | `Remote`, [`Queryable`] |
 //! | call the application on another member | [`rpc`] |
 //! | back up, restore, or recover from a lost quorum | [`backup`] |
-//! | use a ready-made map or key-value store | [`Table`], [`store`] |
+//! | use a ready-made map or key-value store | [`Map`], [`Table`], [`store`] |
 //! | assign keys to members, or hold a lease on a key | [`rendezvous`] |
 //! | keep web users logged in on every member | [`session`] |
 //! | exchange data with a cluster across an air gap | [`courier`] |
@@ -178,7 +178,7 @@ pub use holm_raft_core::Index;
 #[doc(inline)]
 pub use holm_runtime::{
     Applied, Batcher, Client, Config, Consistency, Durable, DurableStateMachine, Error, Leadership,
-    Node, NodeBuilder, OpenError, Position, ProposeOptions, ReadOptions, ReadResult, Since,
+    Map, Node, NodeBuilder, OpenError, Position, ProposeOptions, ReadOptions, ReadResult, Since,
     StateHasher, StateMachine, StateResult, Stop, Table, TableEntry, Watch,
 };
 #[doc(inline)]
@@ -390,7 +390,7 @@ pub mod status {
     pub use holm_runtime::{
         DiskState, DiskStatus, Distribution, FaultTolerance, LinksStatus, Loss, MemberStatus,
         MemberVerdict, Metrics, PeerTimeouts, Role, SnapshotReport, StateComparison, StateProblem,
-        Status, Timeouts, Verification, WitnessState, WitnessStatus,
+        Status, StatusReceiver, Timeouts, Verification, WitnessState, WitnessStatus,
     };
 }
 

@@ -4,6 +4,7 @@
 //! returns [`Checked`] or [`Failed`].
 
 pub(crate) mod adapter;
+pub(crate) mod machine;
 pub(crate) mod script;
 pub(crate) mod workload;
 
@@ -30,7 +31,8 @@ pub use workload::{Client, Workload};
 ///
 /// Every member starts with the state of `machine`. As in a [`Node`](holm_runtime::Node), each
 /// command is encoded, replicated through the log, and decoded before it is applied. Clients retry
-/// a command under the same sequence number, so it takes effect exactly once. The following
+/// a command under the same sequence number, so it takes effect exactly once. Concurrent commands
+/// share an entry, as under a [`Batcher`](holm_runtime::Batcher). The following
 /// properties are checked; a failure reports the name in bold.
 ///
 /// - **deterministic**: after each command, all members have produced the same reply and identical
@@ -39,7 +41,8 @@ pub use workload::{Client, Workload};
 ///   snapshot that it was built from.
 /// - **due**: after [`advance`](StateMachine::advance), [`due`](StateMachine::due) reports no
 ///   deadline that has already passed.
-/// - **invariant**: the workload's invariant holds after each command.
+/// - **invariant**: the workload's invariant holds after each command, and after each of the next 32
+///   expiries that would follow it in an idle cluster.
 /// - **model**: the workload's reference model, if there is one, produces the same replies.
 /// - **client**: the workload's [clients](Client) accept their replies and reads.
 ///

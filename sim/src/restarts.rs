@@ -34,7 +34,8 @@ const SHRINK_LENGTHS: [usize; 3] = [16, 4, 1];
 /// database in a member's directory, and creates it if the directory is empty. It usually returns a
 /// [`Durable`](holm_runtime::Durable).
 ///
-/// Three members apply the workload's commands in batches. They restart and are killed, also
+/// Three members apply the workload's commands in batches, and some commands share an entry. At
+/// the end, log time reaches what is due. The members restart and are killed, also
 /// in the middle of a transaction or of loading a snapshot. They lose power, which reverts the
 /// directory to its contents after the last `sync`. They are wiped and receive snapshots, and the
 /// cluster is restored from backups. The following properties are checked.
@@ -124,7 +125,7 @@ fn generate(seed: u64) -> Vec<Step> {
     kinds.extend([StepKind::UpgradeAll, StepKind::RaiseVersion]);
 
     kinds.extend((0..STEPS_PER_PHASE).map(|_| random.pick(StepKind::RANDOM)));
-    kinds.extend([StepKind::Compare; 2]);
+    kinds.extend([StepKind::Compare, StepKind::ReachExpiries, StepKind::Compare]);
 
     // Each step has its own seed, so that it keeps its choices when shrinking removes others.
     kinds.into_iter().map(|kind| Step { kind, seed: random.next() }).collect()

@@ -128,7 +128,7 @@ pub fn report_leader(leader: u64) {
 
 /// Spawns a task that reports each new leader of a Holm member.
 #[cfg(feature = "holm")]
-pub fn report_leader_changes(mut status: tokio::sync::watch::Receiver<holm::status::Status>) {
+pub fn report_leader_changes(mut status: holm::status::StatusReceiver) {
     tokio::spawn(async move {
         let mut last_leader = None;
         loop {

@@ -54,7 +54,10 @@ impl Subject {
                 assert!(response.status.is_success(), "{response:?}");
             }
             Self::Remote(remote) => {
-                remote.propose(Command::Put { key, value, expect: None }).await.expect("a reply");
+                let _ = remote
+                    .propose(Command::Put { key, value, expect: None })
+                    .await
+                    .expect("a reply");
             }
         }
     }

@@ -42,7 +42,7 @@ impl StateMachine for Policies {
         match command {
             Command::Delivered(position) => self.audit.acknowledge(position),
 
-            // A revocation must work even if it displaces an event from a full audit trail.
+            // A revocation must work even if the audit trail is full.
             Command::Revoke { user, by } => {
                 self.apps.remove(&user);
                 self.audit.push(Event::Revoked { user, by });
@@ -58,10 +58,6 @@ impl StateMachine for Policies {
             }
         }
         Ok(())
-    }
-
-    fn on_new_epoch(&mut self, floor: u64) {
-        self.audit.on_new_epoch(floor);
     }
 
     /// Commands and reads are quick, so they need no blocking thread.

@@ -86,7 +86,7 @@ async fn balances_survive_full_restart() {
         assert_eq!(node.read(Ledger::clone).await.expect("read"), before);
     }
     let deposit = Command::Deposit { account: account(0), cents: 1 };
-    nodes[0]
+    let _ = nodes[0]
         .client()
         .propose(deposit)
         .await

@@ -11,5 +11,5 @@
 mod messages;
 mod queue;
 
-pub use messages::{Command, Counts, Event, Job, Query, Reply, Timer};
+pub use messages::{Command, Counts, Event, Job, Query, Reply};
 pub use queue::{ATTEMPTS_MAX, Queue, TEXT_BYTES_MAX};

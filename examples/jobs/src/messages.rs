@@ -10,7 +10,7 @@ pub enum Command {
     /// Leases the job that has been ready for the longest time.
     Take { lease_ms: u64 },
     /// Ends a job, unless its lease has expired.
-    Finish { lease: Timer, result: String },
+    Finish { lease: u64, result: String },
     /// Acknowledges the events up to this position. `Node::deliver` proposes it.
     Delivered(u64),
 }
@@ -21,7 +21,7 @@ pub enum Reply {
     /// The new job's id.
     Enqueued(u64),
     /// The job belongs to the caller until `lease` expires.
-    Leased { job: Job, lease: Timer },
+    Leased { job: Job, lease: u64 },
     /// `Finish` or `Delivered` has taken effect.
     Done,
     /// No job is ready.
@@ -69,12 +69,4 @@ pub struct Job {
     pub payload: String,
     /// How often the job has been leased.
     pub attempts: u32,
-}
-
-/// Identifies a lease or a delay. Timers are ordered by their expiry.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct Timer {
-    /// In log time, which is not the time of any machine's clock.
-    pub expires_at_ms: u64,
-    pub id: u64,
 }

@@ -1,9 +1,9 @@
 //! The state machine: ordinary synchronous code, without a clock or I/O.
 
-use crate::{Command, Counts, Event, Job, Query, Reply, Timer};
-use holm::{Outbox, Position, Queryable, StateMachine};
+use crate::{Command, Counts, Event, Job, Query, Reply};
+use holm::{Map, Outbox, Position, Queryable, StateMachine};
 use serde::{Deserialize, Serialize};
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::time::Duration;
 
 /// The number of expired leases after which a job is abandoned.
@@ -11,17 +11,18 @@ pub const ATTEMPTS_MAX: u32 = 3;
 /// The size limit of a payload and of a result.
 pub const TEXT_BYTES_MAX: usize = 1024;
 /// The delay after a job's first expired lease. It doubles with each further one.
-const FIRST_DELAY_MS: u64 = 1000;
+const FIRST_DELAY: Duration = Duration::from_secs(1);
 
 /// The replicated state. Each unfinished job is in exactly one of `ready`, `leased` and `delayed`.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Queue {
     /// The log time: the leader's timestamp on the latest entry, which all members agree on.
-    now_ms: u64,
+    now: Duration,
     last_id: u64,
     ready: VecDeque<Job>,
-    leased: BTreeMap<Timer, Job>,
-    delayed: BTreeMap<Timer, Job>,
+    /// By the id of their lease.
+    leased: Map<u64, Job>,
+    delayed: Map<u64, Job>,
     outbox: Outbox<Event>,
 }
 
@@ -45,29 +46,26 @@ impl StateMachine for Queue {
 
     /// Runs before each command, and when the time from `due` has come.
     fn advance(&mut self, to: Position) {
-        self.now_ms = u64::try_from(to.time.as_millis()).unwrap_or(u64::MAX);
+        self.now = to.time;
 
-        while let Some(job) = pop_expired(&mut self.leased, self.now_ms) {
+        for (_, job) in self.leased.expire(self.now) {
             self.retry_or_abandon(job);
         }
-        while let Some(job) = pop_expired(&mut self.delayed, self.now_ms) {
+        for (_, job) in self.delayed.expire(self.now) {
             self.ready.push_back(job);
         }
     }
 
     fn due(&self) -> Option<Duration> {
-        let first_timers = [self.leased.keys().next(), self.delayed.keys().next()];
-        let earliest = first_timers.into_iter().flatten().min()?;
-        Some(Duration::from_millis(earliest.expires_at_ms))
+        [self.leased.due(), self.delayed.due()].into_iter().flatten().min()
     }
 
-    /// A restore loses the newest commands, whose ids and positions must not be issued again.
+    /// A restore loses the newest commands, whose ids must not be issued again.
     fn on_new_epoch(&mut self, floor: u64) {
         self.last_id = self.last_id.max(floor);
-        self.outbox.on_new_epoch(floor);
     }
 
-    /// The queue is small enough to copy. A `holm::Table` would be cloned in constant time.
+    /// Only `ready` is copied. A `Map` and an `Outbox` are cloned in constant time.
     fn snapshot(&self) -> Self {
         self.clone()
     }
@@ -107,7 +105,7 @@ impl Queue {
             return Reply::TooLarge;
         }
 
-        // Each job reserves room for its event, so the outbox never drops an undelivered one.
+        // Each job reserves room for its event, so an outage of the receiver limits the memory.
         if self.counts().total() >= self.outbox.capacity() {
             return Reply::Full;
         }
@@ -121,12 +119,14 @@ impl Queue {
         let Some(mut job) = self.ready.pop_front() else { return Reply::Empty };
         job.attempts += 1;
 
-        let lease = self.new_timer(lease_ms);
-        self.leased.insert(lease, job.clone());
+        // A client's number could overflow `+`, and a panic in `apply` stops every member.
+        let expiry = self.now.saturating_add(Duration::from_millis(lease_ms));
+        let lease = self.next_id();
+        self.leased.insert_until(lease, job.clone(), expiry);
         Reply::Leased { job, lease }
     }
 
-    fn finish(&mut self, lease: Timer, result: String) -> Reply {
+    fn finish(&mut self, lease: u64, result: String) -> Reply {
         if result.len() > TEXT_BYTES_MAX {
             return Reply::TooLarge;
         }
@@ -138,30 +138,15 @@ impl Queue {
 
     fn retry_or_abandon(&mut self, job: Job) {
         if job.attempts < ATTEMPTS_MAX {
-            let delay = self.new_timer(FIRST_DELAY_MS << (job.attempts - 1));
-            self.delayed.insert(delay, job);
+            let delay = FIRST_DELAY * 2_u32.pow(job.attempts - 1);
+            self.delayed.insert_until(job.id, job, self.now + delay);
         } else {
             self.outbox.push(Event::Abandoned { id: job.id });
         }
-    }
-
-    fn new_timer(&mut self, duration_ms: u64) -> Timer {
-        // A client's number could overflow `+`, and a panic in `apply` stops every member.
-        let expires_at_ms = self.now_ms.saturating_add(duration_ms);
-        Timer { expires_at_ms, id: self.next_id() }
     }
 
     fn next_id(&mut self) -> u64 {
         self.last_id += 1;
         self.last_id
     }
-}
-
-/// Removes the job with the earliest timer, if that timer has expired.
-fn pop_expired(jobs: &mut BTreeMap<Timer, Job>, now_ms: u64) -> Option<Job> {
-    let first = jobs.first_entry()?;
-    if first.key().expires_at_ms > now_ms {
-        return None;
-    }
-    Some(first.remove())
 }

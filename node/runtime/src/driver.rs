@@ -118,11 +118,13 @@ impl Driver {
         self.inbox.discard_reports();
         let Machine { applier, mut stamps, .. } = self.machine;
         let needs_stamp = is_shutdown && stamps.needs_last_stamp(&applier);
-        if let Some(hashed) = applier.stop(needs_stamp).await {
+        if let Some(hashed) =
+            machine::wait_at_stop(&self.cx, applier.stop(needs_stamp)).await.flatten()
+        {
             stamps.store_last(&self.cx, hashed, &mut self.log.writer);
         }
         self.peers.fetcher.stop().await;
-        self.cx.system.views.stop().await;
+        machine::wait_at_stop(&self.cx, self.cx.system.views.stop()).await;
         self.cx.transport.shutdown().await;
         stop
     }

@@ -11,6 +11,7 @@ pub mod fault_tolerance;
 pub mod report;
 pub mod route;
 pub mod status;
+pub(crate) mod status_receiver;
 pub mod timeouts;
 pub mod versions;
 pub mod witness;

@@ -47,6 +47,7 @@ pub use handle::{
 };
 pub use health::fault_tolerance::{FaultTolerance, Loss};
 pub use health::status::{DiskState, DiskStatus, LinksStatus, MemberStatus, Role, Status};
+pub use health::status_receiver::StatusReceiver;
 pub use health::timeouts::{PeerTimeouts, Timeouts};
 pub use health::witness::{WitnessState, WitnessStatus};
 pub use holm_raft_core::Index;
@@ -54,8 +55,8 @@ pub use holm_raft_core::Index;
 pub use holm_state::mutation::{Mutation, on as mutation_is_on, with as with_mutation};
 pub use holm_state::outbox::Outbox;
 pub use holm_state::{
-    Durable, DurableStateMachine, Position, Since, StateHasher, StateMachine, StateResult, Table,
-    TableEntry,
+    Durable, DurableStateMachine, Map, Position, Since, StateHasher, StateMachine, StateResult,
+    Table, TableEntry,
 };
 pub use holm_store::{courier, store};
 pub use holm_transport::{

@@ -19,14 +19,14 @@ use crate::session::{Keys, SessionError, SessionOptions, Sessions, TicketError, 
 use crate::{
     Applied, Backup, Batcher, Client, Consistency, Environment, FaultTolerance, Index, KeyRing,
     Leadership, Metrics, OpenError, Outbox, ReadOptions, ReadResult, SnapshotReport, StateMachine,
-    StateProblem, StateResult, Status, Stop, Verification, Watch,
+    StateProblem, StateResult, Status, StatusReceiver, Stop, Verification, Watch,
 };
 use bytes::Bytes;
 use holm_state::outbox::read::Batch;
 use std::io::Write;
 use std::pin::Pin;
 use std::time::Duration;
-use tokio::sync::{mpsc, watch};
+use tokio::sync::mpsc;
 
 /// # Starting and stopping
 impl<S: StateMachine> Node<S> {
@@ -87,6 +87,9 @@ impl<S: StateMachine> Node<S> {
     /// connections, and remaining callers receive [`Error::Stopped`]. Acknowledged commands are
     /// already durable. On slow links and disks, that time grows to four round trips, plus up to
     /// twelve syncs.
+    ///
+    /// If a method of the state machine or the closure of a read has not returned after another
+    /// 5 s, the member stops without it, and logs an error. Only a database is always waited for.
     pub async fn shutdown(&self) -> Stop {
         self.handle.shutdown().await
     }
@@ -355,6 +358,9 @@ impl<S: StateMachine> Node<S> {
     /// by more than the outbox's capacity receives a [`Gap`](holm_state::outbox::read::Gap). A
     /// stalled subscriber keeps one version of the outbox in memory.
     ///
+    /// A subscriber also receives a `Gap` once its member has had no leader, or has been unable to
+    /// apply entries, for a request timeout.
+    ///
     /// # Errors
     /// As for [`watch`](Self::watch), because each subscription is a watch.
     pub fn subscribe<E: Clone + Send + Sync + 'static>(
@@ -371,7 +377,9 @@ impl<S: StateMachine> Node<S> {
     /// member running. Dropping it loses no event.
     ///
     /// After `handler` has succeeded, the member proposes the command that `acknowledge` builds
-    /// from the batch's last position. Apply that command with [`Outbox::acknowledge`].
+    /// from the batch's last position. Apply that command with [`Outbox::acknowledge`]. The first
+    /// delivery begins with such a command for the position that is already acknowledged, such as
+    /// 0. From then on, the outbox keeps every unacknowledged event.
     ///
     /// - If `handler` fails or panics, it is called again with the unacknowledged events, after a
     ///   pause that doubles from 100 ms to 10 s. A call has no timeout.
@@ -382,8 +390,6 @@ impl<S: StateMachine> Node<S> {
     /// - When the leadership ends, the handler's future is dropped. The next leader repeats the
     ///   unacknowledged events, and may overlap with a deposed one. A receiver detects duplicates
     ///   by their positions.
-    /// - If the state machine pushes to an outbox that [is full](Outbox::is_full), an event may be
-    ///   lost. The next batch then has a [`gap`](Batch::gap), and the member logs an error.
     pub fn deliver<E, F>(
         &self,
         select: impl Fn(&S) -> &Outbox<E> + Send + Sync + 'static,
@@ -519,16 +525,12 @@ impl<S: StateMachine> Node<S> {
 
 /// # Monitoring
 impl<S: StateMachine> Node<S> {
-    /// Returns a channel that publishes the member's status whenever the status changes. An idle
+    /// Returns a receiver that gets the member's status whenever the status changes. An idle
     /// member updates its traffic counts, routes and errors once a second, or in a larger cluster
     /// after at most a second for each four members.
-    ///
-    /// **Do not hold the result of `borrow` or `wait_for` across an `await`.** That guard locks the
-    /// status, and the member blocks until the guard is dropped. [`status_now`](Self::status_now)
-    /// returns a copy instead.
     #[must_use]
-    pub fn status(&self) -> watch::Receiver<Status> {
-        self.handle.status()
+    pub fn status(&self) -> StatusReceiver {
+        StatusReceiver(self.handle.status())
     }
 
     /// Returns a copy of the member's current status.
@@ -604,7 +606,8 @@ impl<S: StateMachine> Node<S> {
     }
 
     /// Like [`backup`](Self::backup), but writes the file to `writer` on a blocking thread, and
-    /// does not build it in memory. Returns the backup's log index, and the flushed writer, which
+    /// does not build it in memory. A state in memory is still decoded once as a check, which takes
+    /// as much memory again. Returns the backup's log index, and the flushed writer, which
     /// the caller should sync. A [database](crate::DurableStateMachine) is first saved to temporary
     /// files in the member's storage, so a slow writer does not prolong its view.
     ///

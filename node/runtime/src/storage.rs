@@ -69,8 +69,7 @@ async fn save_epoch_start(
 
 /// Returns the job of [`save_epoch_start`].
 pub(crate) fn epoch_start_job(snapshots: &Snapshots, meta: SnapshotMeta, start: EpochStart) -> Job {
-    // The lost history may have consumed any of the one-time tickets, so none may stay valid.
-    let start = start.without_tickets(&meta);
+    let start = start.starting_at(&meta);
     let length = start.encoded_len();
     let write = move |writer: &mut dyn io::Write| start.write(writer);
     snapshots.stream_job(meta, move || Ok((length, write)))

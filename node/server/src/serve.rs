@@ -14,11 +14,11 @@ use crate::member_thread::{MemberThread, ThreadLayout};
 use crate::signals::{Control, drain_timeout};
 use crate::store_limit::StoreLimit;
 use crate::systemd;
+use holm_runtime::StatusReceiver;
 use holm_runtime::cluster::topology::FileError;
 use holm_runtime::config::stop::Stop;
 use holm_runtime::config::{Start, Storage};
 use holm_runtime::handle::{Node, NodeBuilder, NodeInternals};
-use holm_runtime::health::status::Status;
 use holm_runtime::storage::open::{JOIN_HINT, OpenError, WAIT_HINT};
 use holm_runtime::store::Store;
 use rustix::io::Errno;
@@ -182,8 +182,8 @@ async fn open(
     admin: &Admin,
     mut stop: watch::Receiver<bool>,
 ) -> Result<Option<Node<Store>>, ServeError> {
-    let (progress, status) = watch::channel(Status::default());
-    let open = builder.startup_status(progress).open(Store::default());
+    let status = builder.startup_status();
+    let open = builder.open(Store::default());
     let node = tokio::select! {
         node = thread.run(open) => node,
         _ = stop.wait_for(|stop| *stop) => return Ok(None),
@@ -194,7 +194,7 @@ async fn open(
 
     // If startup failed because of corruption, the status has the reason, which takes precedence
     // over the returned error.
-    let corruption = status.borrow().stopped.clone().map(OpenError::Corrupt);
+    let corruption = status.borrow().stopped.map(OpenError::Corrupt);
     node.map(Some)
         .map_err(|error| ServeError::from_open_error(corruption.unwrap_or(error), storage))
 }
@@ -204,7 +204,7 @@ async fn open(
 async fn serve_during_repair(
     http: &TcpListener,
     admin: &Admin,
-    mut status: watch::Receiver<Status>,
+    mut status: StatusReceiver,
 ) -> Option<Infallible> {
     // A startup status is published only if the log is corrupt, so wait for the first one.
     status.changed().await.ok()?;

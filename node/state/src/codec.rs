@@ -7,7 +7,9 @@ mod layout;
 mod stream;
 mod untrusted;
 
-pub use check::{Expected, check, check_nothing_omitted, find_unsupported_type};
+pub use check::{
+    Expected, check, check_nothing_omitted, check_upgrade_keeps_fields, find_unsupported_type,
+};
 pub(crate) use check::{check_command, confirmations};
 pub use layout::{Downgrade, Layout};
 pub use stream::read;

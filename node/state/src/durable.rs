@@ -4,6 +4,7 @@
 pub mod receipts;
 pub mod spool;
 
+use crate::expiry::{observe, record_default};
 use crate::hash::StateHasher;
 use crate::machine::{Position, StateMachine, StateResult};
 use serde::Serialize;
@@ -130,15 +131,17 @@ pub trait DurableStateMachine: Send + 'static {
     fn hash_state(view: Self::View, hasher: &mut StateHasher) -> StateResult<()>;
 
     /// As [`StateMachine::advance`], in the open transaction. A restart does not repeat the calls
-    /// that the database has committed.
+    /// that the database has committed. Implement `due` too, or the first command stops the member.
     #[allow(unused_variables, reason = "the name documents the parameter for implementors")]
     fn advance(&mut self, to: Position) -> StateResult<()> {
+        record_default::<Self>();
         Ok(())
     }
 
     /// As [`StateMachine::due`]. Holm calls this method between transactions. A cached result must
     /// be computed again when the database is opened, and in `load`.
     fn due(&self) -> StateResult<Option<Duration>> {
+        record_default::<Self>();
         Ok(None)
     }
 
@@ -262,8 +265,10 @@ pub trait AnyDatabase<C, R> {
     fn sync(&mut self) -> StateResult<()>;
     fn view(&self) -> StateResult<AnyView>;
     fn load(&mut self, from: &mut dyn Read) -> StateResult<()>;
-    fn advance(&mut self, to: Position) -> StateResult<()>;
-    fn due(&self) -> StateResult<Option<Duration>>;
+    /// Also returns whether the method is the trait's default.
+    fn advance(&mut self, to: Position) -> (StateResult<()>, bool);
+    /// Also returns whether the method is the trait's default.
+    fn due(&self) -> (StateResult<Option<Duration>>, bool);
     fn on_new_epoch(&mut self, floor: u64) -> StateResult<()>;
     fn on_upgrade(&mut self, version: u32) -> StateResult<()>;
     fn set_state_version(&mut self, version: u32);
@@ -317,12 +322,12 @@ impl<D: DurableStateMachine> AnyDatabase<D::Command, D::Reply> for D {
         DurableStateMachine::load(self, from)
     }
 
-    fn advance(&mut self, to: Position) -> StateResult<()> {
-        DurableStateMachine::advance(self, to)
+    fn advance(&mut self, to: Position) -> (StateResult<()>, bool) {
+        observe::<D, _>(|| DurableStateMachine::advance(self, to))
     }
 
-    fn due(&self) -> StateResult<Option<Duration>> {
-        DurableStateMachine::due(self)
+    fn due(&self) -> (StateResult<Option<Duration>>, bool) {
+        observe::<D, _>(|| DurableStateMachine::due(self))
     }
 
     fn on_new_epoch(&mut self, floor: u64) -> StateResult<()> {

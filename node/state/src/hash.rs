@@ -13,6 +13,7 @@ mod serializer;
 
 pub use names::digest_names;
 
+use crate::context::while_comparing;
 use crate::machine::StateResult;
 use crate::stamp::StateDigest;
 use fields::FieldDigests;
@@ -118,7 +119,7 @@ impl StateHasher {
             return Err("the hashing was cancelled".into());
         }
 
-        let digest = self.digest_of(value)?;
+        let digest = while_comparing(|| self.digest_of(value))?;
         self.total = self.total.append(digest);
         Ok(())
     }

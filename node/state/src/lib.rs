@@ -7,9 +7,11 @@
 pub mod codec;
 pub mod collections;
 pub mod compression;
+pub mod context;
 pub mod digest;
 pub mod durable;
 pub mod error;
+pub mod expiry;
 pub mod extension;
 pub mod hash;
 pub mod machine;
@@ -22,6 +24,7 @@ pub mod types;
 pub mod usage;
 pub mod version;
 
+pub use collections::map::Map;
 pub use collections::table::{Table, TableEntry};
 pub use durable::{Durable, DurableStateMachine};
 pub use hash::StateHasher;

@@ -3,6 +3,7 @@
 
 use crate::codec;
 use crate::durable::Database;
+use crate::expiry::record_default;
 use crate::hash::StateHasher;
 use holm_raft_core::{Index, LogTime};
 use serde::Serialize;
@@ -43,7 +44,7 @@ pub type StateResult<T> = Result<T, Box<dyn std::error::Error + Send + Sync>>;
 ///
 /// Holm calls `snapshot` between two commands, to compact the log and to hash the state, and does
 /// that work in the background. Commands wait while `snapshot` runs, so keep a large state in a
-/// structure that is cheap to clone, such as [`Table`](crate::Table).
+/// structure that is cheap to clone, such as [`Map`](crate::Map).
 ///
 /// A member that restarts or has fallen far behind calls `restore` and applies the commands after
 /// the snapshot. The restored state must behave like the original. `slab` and `slotmap` don't,
@@ -207,19 +208,23 @@ pub trait StateMachine: Send + 'static {
     ///
     /// The commands of one batch share one call and one position.
     ///
-    /// Use this method to remove expired data, or to store the log time or index for `apply`. The
-    /// default does nothing.
+    /// Use this method to remove expired data, or to store the log time for `apply`. Implement
+    /// `due` too, or `open` fails. The default does nothing.
     #[allow(unused_variables, reason = "the name documents the parameter for implementors")]
-    fn advance(&mut self, to: Position) {}
+    fn advance(&mut self, to: Position) {
+        record_default::<Self>();
+    }
 
     /// Returns the log time (see `Position::time`) at which the next item in the state expires.
     /// If no command arrives by then, the leader appends an entry that calls
-    /// [`advance`](Self::advance) on all members. `advance` must remove the expired items;
-    /// otherwise the leader appends another entry every 20 ticks.
+    /// [`advance`](Self::advance) on all members. `advance` must remove the expired items.
+    /// Otherwise those entries slow down to one a minute, and the member reports
+    /// `StateProblem::Overdue`.
     ///
     /// Holm calls this method after each batch of commands, so it should be fast. By default
     /// nothing expires.
     fn due(&self) -> Option<Duration> {
+        record_default::<Self>();
         None
     }
 
@@ -230,9 +235,8 @@ pub trait StateMachine: Send + 'static {
     /// which are lost.
     ///
     /// If the state machine issues numbers that must never repeat, such as versions, continue them
-    /// above `floor`. For a [`Table`](crate::collections::table::Table), call
-    /// [`raise_revision`](crate::collections::table::Table::raise_revision), and for an
-    /// [`Outbox`](crate::Outbox) its [`on_new_epoch`](crate::Outbox::on_new_epoch).
+    /// above `floor`. A [`Table`](crate::Table) and an [`Outbox`](crate::Outbox) do that by
+    /// themselves.
     ///
     /// `floor` is below 2⁵³, and above every counter that has grown by less than a million per
     /// second. Log indexes also continue above `floor`, so numbers derived from [`Position::index`]

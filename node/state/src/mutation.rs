@@ -197,6 +197,12 @@ holm_raft_core::mutations! {
     OutboxHidesNewEpoch,
     /// An outbox continues its positions without a jump after a restore.
     OutboxReusesPositions,
+    /// An outbox that is delivered drops unacknowledged events.
+    OutboxDropsPending,
+    /// A subscriber is not told that its member is cut off.
+    SubscriptionHidesOutage,
+    /// A consumer can repeat its call for the ticket's whole lifetime.
+    TicketRetriedForEver,
     /// An outbox counts as full only beyond its capacity.
     OutboxFullTooLate,
     /// A delivery handler is not told of dropped events.

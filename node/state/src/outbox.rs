@@ -1,9 +1,9 @@
-//! [`Outbox`], the bounded sequence of events that a state machine publishes.
+//! [`Outbox`], the sequence of events that a state machine publishes.
 //!
 //! An outbox is encoded with serde, as a part of the application's state:
 //!
 //! ```text
-//! format = 0 │ capacity │ last │ dropped │ acknowledged │ pending │ floor │ position → event, …
+//! format │ capacity │ last │ dropped │ acknowledged │ pending │ floor │ position → event, …
 //! ```
 
 pub mod read;
@@ -11,6 +11,7 @@ pub mod read;
 mod tests;
 
 use crate::collections::tree::Tree;
+use crate::context::ApplyContext;
 use holm_raft_core::bug;
 use serde::{Deserialize, Serialize};
 use std::ops::Bound;
@@ -22,11 +23,12 @@ const DEFAULT_CAPACITY_EVENTS: usize = 10_000;
 /// passes them to a handler on the leader.
 ///
 /// Each event has a *position*, which is the same on all members. Positions start at 1 and
-/// increase, with a jump at each [new epoch](Self::on_new_epoch).
+/// increase. They jump after a restore or recovery, so none is used twice.
 ///
-/// The outbox retains a fixed number of events, by default 10,000, whether they are acknowledged or
-/// not. A further event displaces the oldest, and a consumer that needed it receives a `Gap`. If
-/// delivery must not lose an event, reject commands while the outbox [is full](Self::is_full).
+/// The outbox retains its newest events, by default 10,000, and a subscriber that needs an older
+/// one receives a `Gap`. From its first [acknowledgement](Self::acknowledge) on, which a delivery
+/// proposes as it starts, it also keeps every unacknowledged event. To limit their number, reject
+/// commands while the outbox [is full](Self::is_full).
 ///
 /// Cloning takes constant time.
 ///
@@ -75,7 +77,10 @@ pub struct Outbox<E> {
 /// The version of the encoding. Serde rejects an unknown variant.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 enum Format {
+    /// The outbox drops its oldest events, whether they are acknowledged or not.
     V1,
+    /// The outbox is delivered, and drops only acknowledged events. The fields are the same.
+    V2,
 }
 
 impl<E> Default for Outbox<E> {
@@ -101,14 +106,14 @@ impl<E> Outbox<E> {
         }
     }
 
-    /// Returns the number of events that the outbox can retain.
+    /// Returns the number of events that the outbox retains for subscribers.
     #[must_use]
     pub const fn capacity(&self) -> usize {
         self.capacity
     }
 
     /// Changes the capacity to at least one event, in `apply` or `on_upgrade`. Surplus events
-    /// remain until the next [`push`](Self::push).
+    /// remain at most until the next [`push`](Self::push).
     pub fn set_capacity(&mut self, capacity: usize) {
         self.capacity = capacity.max(1);
     }
@@ -119,7 +124,7 @@ impl<E> Outbox<E> {
         self.pending
     }
 
-    /// Returns whether the next [`push`](Self::push) would drop an unacknowledged event. Without
+    /// Returns whether the unacknowledged events have reached the capacity. Without
     /// `Node::deliver`, nothing is acknowledged, and this is the normal condition.
     #[must_use]
     pub fn is_full(&self) -> bool {
@@ -139,27 +144,9 @@ impl<E> Outbox<E> {
         self.after(0)
     }
 
-    /// Records that all events up to the one at `position` are delivered. They remain available to
-    /// subscribers. A repeated or outdated acknowledgement has no effect, and neither has a
-    /// position that no event has.
-    pub fn acknowledge(&mut self, position: u64) {
-        let is_known = position <= self.dropped || self.events.contains_key(&position);
-        if !is_known || position <= self.acknowledged {
-            return;
-        }
-
-        let count = self.after(self.acknowledged).take_while(|(at, _)| *at <= position).count();
-        self.pending = self.pending.saturating_sub(count);
-        self.acknowledged = position;
-        bug!(OutboxDropsAcknowledged => self.dropped = self.dropped.max(position));
-    }
-
-    /// Continues the positions above `floor`. **Call this method from
-    /// [`StateMachine::on_new_epoch`](crate::StateMachine::on_new_epoch).** Otherwise new events
-    /// reuse the positions of those that a restore or recovery has lost, and consumers mistake them
-    /// for duplicates. A member that consumes such an outbox logs a warning.
-    ///
-    /// Retained events keep their positions.
+    /// Continues the positions above `floor`, for
+    /// [`StateMachine::on_new_epoch`](crate::StateMachine::on_new_epoch). The call is optional,
+    /// because the next `push` does the same. Retained events keep their positions.
     pub fn on_new_epoch(&mut self, floor: u64) {
         bug!(OutboxReusesPositions => return);
         self.floor = self.floor.max(floor);
@@ -178,20 +165,56 @@ impl<E> Outbox<E> {
 }
 
 impl<E: Clone> Outbox<E> {
-    /// Appends an event, and returns its position. Drops the oldest event if the outbox exceeds its
-    /// capacity.
+    /// Appends an event, and returns its position.
     pub fn push(&mut self, event: E) -> u64 {
+        self.on_new_epoch(ApplyContext::current().epoch_floor);
         self.last = read::highest_position(self) + 1;
         self.events.insert(self.last, event);
         self.pending += 1;
 
-        while self.events.len() > self.capacity
+        self.drop_surplus();
+        self.last
+    }
+
+    /// Records that all events up to the one at `position` are delivered. They remain available to
+    /// subscribers. A repeated or outdated acknowledgement acknowledges nothing, and neither does a
+    /// position that no event has.
+    pub fn acknowledge(&mut self, position: u64) {
+        if ApplyContext::current().keeps_pending_events {
+            self.format = Format::V2;
+        }
+
+        let is_known = position <= self.dropped || self.events.contains_key(&position);
+        if !is_known || position <= self.acknowledged {
+            return;
+        }
+
+        let count = self.after(self.acknowledged).take_while(|(at, _)| *at <= position).count();
+        self.pending = self.pending.saturating_sub(count);
+        self.acknowledged = position;
+        bug!(OutboxDropsAcknowledged => self.dropped = self.dropped.max(position));
+
+        // A backlog must not stay in memory until the next push.
+        if self.format == Format::V2 {
+            self.drop_surplus();
+        }
+    }
+
+    /// Drops the oldest events beyond the capacity, unless a delivery needs them.
+    fn drop_surplus(&mut self) {
+        #[allow(unused_mut, reason = "an injected bug modifies it")]
+        let mut kept = match self.format {
+            Format::V1 => self.capacity,
+            Format::V2 => self.capacity.max(self.pending),
+        };
+        bug!(OutboxDropsPending => kept = self.capacity);
+
+        while self.events.len() > kept
             && let Some((position, _)) = self.events.pop_first()
         {
             self.dropped = position;
         }
         self.pending = self.pending.min(self.events.len());
-        self.last
     }
 
     /// Reverses [`without_events`](Self::without_events). `rows` must include all retained events

@@ -1,6 +1,7 @@
 //! The version of the application's state, as far as it affects encoding: [`Since`], and the
 //! version under which a value is currently encoded or decoded.
 
+use crate::context::with_value;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use std::cell::Cell;
 
@@ -10,15 +11,23 @@ std::thread_local! {
     static CURRENT_FIELDS: Cell<FieldSet> = const { Cell::new(FieldSet::up_to(u32::MAX)) };
     /// The highest version of the fields that this thread has met.
     static HIGHEST_VERSION: Cell<u32> = const { Cell::new(0) };
+    /// During `needed_version`, the highest version of the fields that differ from their default.
+    static NEEDED_VERSION: Cell<Option<u32>> = const { Cell::new(None) };
 }
 
 /// Marks a field that was added in version `VERSION`, for serde's `with` attribute.
 ///
-/// While the cluster's version is lower, snapshots omit the field, so that older builds can read
-/// them, and a restored state has the field's default value. The field must therefore affect no
-/// reply and no other field until [`on_upgrade`](crate::StateMachine::on_upgrade) has initialized
-/// it. Replies and session tokens omit the field for as long, and so does any response to an older
-/// `Remote`. A command in which the field has another value than its default needs `VERSION`.
+/// While the cluster's version is lower, Holm omits the field, so that older builds can read the
+/// value. A field that is *set*, because it differs from its type's default, is never lost:
+///
+/// - A command fails with `Error::NotUpgraded`.
+/// - A session token keeps the field, and older builds refuse the token.
+/// - A reply keeps the field. Unless the field comes last, a retry gets `Error::ReplyLost`.
+/// - In the state, [`on_upgrade`](crate::StateMachine::on_upgrade) must initialize the field.
+///   Otherwise snapshots wait for the upgrade, and `open` refuses an initial state that sets the
+///   field for a cluster with older data.
+///
+/// A `Remote` with an older build never gets the field.
 ///
 /// Put a new field last in its command. If other fields follow it, the command's old encoding may
 /// also be a valid new encoding of another value. While the cluster's version is lower, such a
@@ -43,14 +52,9 @@ std::thread_local! {
 ///
 /// # If you forgot to raise the version
 ///
-/// If `apply` has already set the field, no snapshot can keep it. To save its values:
-///
-/// 1. Raise `STATE_VERSION`, and keep `on_upgrade` from overwriting the field.
-/// 2. Restart each member only once until `Node::version` has risen, because snapshots omit the
-///    field until then. A member that has taken such a snapshot takes another directly after the
-///    upgrade.
-/// 3. Call `Node::verify`, and rebuild each member that differs. A member that has received a
-///    snapshot before the upgrade has lost the field.
+/// If `apply` has already set the field, no snapshot can keep it. Raise `STATE_VERSION`, keep
+/// `on_upgrade` from overwriting the field, and restart each member. Then call `Node::verify`, and
+/// rebuild each member that differs.
 #[derive(Debug)]
 #[non_exhaustive]
 pub struct Since<const VERSION: u32>;
@@ -69,7 +73,14 @@ impl<const VERSION: u32> Since<VERSION> {
     ///
     /// # Errors
     /// As for the field's own `Serialize`.
-    pub fn serialize<T: Serialize, S: Serializer>(field: &T, to: S) -> Result<S::Ok, S::Error> {
+    pub fn serialize<T, S>(field: &T, to: S) -> Result<S::Ok, S::Error>
+    where
+        T: Serialize + Default,
+        S: Serializer,
+    {
+        if NEEDED_VERSION.get().is_some_and(|needed| needed < VERSION) && is_set(field) {
+            NEEDED_VERSION.set(Some(VERSION));
+        }
         if Self::is_reached() { field.serialize(to) } else { to.serialize_unit() }
     }
 
@@ -91,6 +102,21 @@ impl<const VERSION: u32> Since<VERSION> {
             <()>::deserialize(from).map(|()| T::default())
         }
     }
+}
+
+fn is_set<T: Serialize + Default>(field: &T) -> bool {
+    let encode = |value: &T| with_value(&NEEDED_VERSION, None, || postcard::to_stdvec(value));
+    encode(field) != encode(&T::default())
+}
+
+/// Returns the lowest version from `version` on that omits no set field of `value`.
+pub fn needed_version(value: &impl Serialize, version: u32) -> u32 {
+    with_value(&NEEDED_VERSION, Some(version), || {
+        // The caller's own encoding reports any error.
+        let output = postcard::ser_flavors::Size::default();
+        let _ = with_version(u32::MAX, || postcard::serialize_with_flavor(value, output));
+        NEEDED_VERSION.get().unwrap_or(version)
+    })
 }
 
 /// Runs `work`, which encodes, decodes or hashes a value of the version `version`.
@@ -131,15 +157,23 @@ impl FieldSet {
 
     /// Runs `work`, which encodes, decodes or hashes these fields.
     pub(crate) fn run<T>(self, work: impl FnOnce() -> T) -> T {
-        struct Restore(FieldSet);
+        with_value(&CURRENT_FIELDS, self, work)
+    }
+}
 
-        impl Drop for Restore {
-            fn drop(&mut self) {
-                CURRENT_FIELDS.set(self.0);
-            }
-        }
+#[cfg(test)]
+mod tests {
+    use super::*;
 
-        let _restore = Restore(CURRENT_FIELDS.replace(self));
-        work()
+    #[derive(Default, Serialize)]
+    struct Login(#[serde(with = "Since::<1>")] bool, #[serde(with = "Since::<3>")] Vec<Login>);
+
+    #[test]
+    fn needed_version_is_that_of_the_latest_set_field() {
+        let nested = Login(false, vec![Login::default()]);
+        assert_eq!(needed_version(&Login::default(), 0), 0);
+        assert_eq!(needed_version(&[Login::default(), Login(true, Vec::new())], 0), 1);
+        assert_eq!(needed_version(&Login(true, Vec::new()), 2), 2);
+        assert_eq!(with_version(0, || needed_version(&nested, 0)), 3);
     }
 }

@@ -38,7 +38,7 @@ async fn write(cluster: &Cluster<Store>, numbers: Range<u64>) {
     let leader = &cluster[cluster.leader().await];
     for number in numbers {
         let (key, value) = (number.to_string(), marker(number).into());
-        leader.propose(Command::Put { key, value, expect: None }).await.unwrap();
+        let _ = leader.propose(Command::Put { key, value, expect: None }).await.unwrap();
     }
 }
 

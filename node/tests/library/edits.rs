@@ -55,7 +55,7 @@ async fn new_variant_waits_for_version() {
 #[tokio::test(start_paused = true)]
 async fn field_in_state_and_event_allows_going_back() {
     let (mut cluster, node) = begin_upgrade().await;
-    node.propose(new_put(&[22])).await.unwrap();
+    let _ = node.propose(new_put(&[22])).await.unwrap();
     node.snapshot().await.unwrap();
 
     let mut events = cluster.restart(2).await.subscribe(|gate| &gate.audit, 0).unwrap();
@@ -65,15 +65,15 @@ async fn field_in_state_and_event_allows_going_back() {
 #[tokio::test(start_paused = true)]
 async fn field_in_command_needs_version_only_if_set() {
     let (mut cluster, node) = begin_upgrade().await;
-    cluster.node(1).propose(old_put(AMBIGUOUS)).await.unwrap();
-    node.propose_batch([new_put(&[22])]).await.unwrap();
+    let _ = cluster.node(1).propose(old_put(AMBIGUOUS)).await.unwrap();
+    let _ = node.propose_batch([new_put(&[22])]).await.unwrap();
     assert_not_upgraded(node.propose(new::Request::Put(timed_rule())).await);
     assert_not_upgraded(node.propose(new_put(AMBIGUOUS)).await);
     let rules = cluster.node(1).read(old::Gate::rules).await.unwrap();
     assert_eq!(rules, [old::rule(AMBIGUOUS), old::rule(&[22])]);
 
     let node = finish_upgrade(&mut cluster).await;
-    node.propose(new::Request::Put(timed_rule())).await.unwrap();
+    let _ = node.propose(new::Request::Put(timed_rule())).await.unwrap();
     let rules = node.read(new::Gate::rules).await.unwrap();
     assert_eq!(rules, [new::rule(AMBIGUOUS), new::rule(&[22]), timed_rule()]);
 }
@@ -127,9 +127,9 @@ async fn field_in_cookie_needs_no_manual_upgrade() {
 #[tokio::test(start_paused = true)]
 async fn behaviour_changes_at_one_entry() {
     let (mut cluster, second) = begin_upgrade().await;
-    second.propose_batch(vec![new_put(&[22]); 5]).await.unwrap();
+    let _ = second.propose_batch(vec![new_put(&[22]); 5]).await.unwrap();
     let first = finish_upgrade(&mut cluster).await;
-    first.propose_batch(vec![new_put(&[22]); 5]).await.unwrap();
+    let _ = first.propose_batch(vec![new_put(&[22]); 5]).await.unwrap();
 
     for node in [first, second] {
         assert_eq!(node.read(|gate| gate.rules().len()).await, Ok(3 + 5));
@@ -180,7 +180,7 @@ async fn founders_with_different_initial_states_agree() {
     let new_state = |id, _: &_| old::Gate { audit: holm::Outbox::with_capacity(1_usize << id) };
     let cluster = Cluster::builder(3).start(new_state).await;
     for id in 1..=3 {
-        cluster.node(id).propose(old_put(&[22])).await.unwrap();
+        let _ = cluster.node(id).propose(old_put(&[22])).await.unwrap();
     }
     assert!(cluster.node(1).verify().await.unwrap().all_match());
 }
@@ -188,7 +188,7 @@ async fn founders_with_different_initial_states_agree() {
 #[tokio::test(start_paused = true)]
 async fn recovery_keeps_initial_state() {
     let cluster = holm_runtime::testing::Cluster::<old::Gate>::start(2).await;
-    cluster[1].propose(old_put(&[22])).await.unwrap();
+    let _ = cluster[1].propose(old_put(&[22])).await.unwrap();
     cluster.stop([1, 2]).await;
     cluster.plan_recovery(1, &[1]).await.unwrap().execute().await.unwrap();
     cluster.env(1).disk.remove("initial-state").unwrap();

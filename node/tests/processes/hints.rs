@@ -138,6 +138,7 @@ const WITHOUT_CASE: &[(ProblemCode, &str)] = &[
     (DiskSlow, "has the hint of `disk_stalled`, whose remedy lies outside Holm"),
     (StateMachine, "the remedy lies in the application"),
     (UpgradeHeldBack, "the remedy is a new build of the application; see `library::upgrades`"),
+    (DeliveryBacklog, "the remedy lies in the application's receiver"),
     (DeliveryStalled, "the remedy lies in the application's receiver"),
 ];
 

@@ -1,6 +1,7 @@
 //! Adapts an application's state machine, clients and reference model to the core simulator's
 //! type-erased traits, in which that state machine is called the guest.
 
+use super::machine::{EmbeddedMachine, Entries, Request};
 use super::script::{Commands, Script};
 use super::workload::{Client, Model, Workload};
 use crate::checkers::{Check, Violation, ensure};
@@ -8,16 +9,16 @@ use crate::common::machine::Command;
 use crate::common::outcome::{Tracing, catch_panic};
 use crate::common::random::Random;
 use bytes::Bytes;
-use holm_raft_core::LogTime;
-use holm_runtime::{Index, Position, StateMachine};
+use holm_runtime::{Index, StateMachine};
 use holm_sim_core::core_sim;
 use holm_sim_core::core_sim::Outcome;
 use holm_sim_core::core_sim::guest::{Guest, GuestApplied, GuestClients, GuestFactory};
+use holm_state::expiry::check_due;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use std::any::Any;
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
 
 /// The random stream from which clients generate their commands.
 const COMMAND_STREAM: u64 = 4;
@@ -35,7 +36,10 @@ impl<M: StateMachine> TestSubject<M> {
     /// Encodes the snapshot of `machine` as the initial state. A panic or an encoding error is
     /// stored, and fails each run.
     pub(super) fn new(machine: &M, workload: Workload<M>) -> Self {
-        let initial_snapshot = catch_panic(|| encode(&machine.snapshot(), "the first snapshot"));
+        let initial_snapshot = catch_panic(|| {
+            check_due(machine).map_err(|problem| Violation::found("due", problem.to_owned()))?;
+            encode(&machine.snapshot(), "the first snapshot")
+        });
         Self {
             initial_snapshot: initial_snapshot.and_then(|initial_snapshot| initial_snapshot),
             workload: Arc::new(workload),
@@ -48,6 +52,7 @@ impl<M: StateMachine> TestSubject<M> {
             initial_snapshot: self.initial_snapshot.clone(),
             workload: Arc::clone(&self.workload),
             commands: Arc::clone(&script.commands),
+            explored: Arc::default(),
         };
         core_sim::replay_with_guest(script.plan.clone(), tracing, Arc::new(guests))
     }
@@ -63,18 +68,19 @@ struct Guests<M: StateMachine> {
     initial_snapshot: Result<Bytes, Violation>,
     workload: Arc<Workload<M>>,
     commands: Arc<Commands>,
+    explored: Arc<AtomicU64>,
 }
 
 impl<M: StateMachine> GuestFactory for Guests<M> {
     /// Builds a replica of the application's state machine from an encoded snapshot, or from the
     /// initial state if `snapshot_bytes` is `None`.
     fn restore(&self, snapshot_bytes: Option<&[u8]>) -> Result<Box<dyn Guest>, Violation> {
-        let snapshot = match snapshot_bytes {
-            Some(snapshot_bytes) => decode(snapshot_bytes, "a snapshot")?,
-            None => decode(&self.initial_snapshot.clone()?, "the first snapshot")?,
-        };
         let workload = Arc::clone(&self.workload);
-        Ok(Box::new(EmbeddedMachine { machine: M::restore(snapshot), workload }))
+        let explored = Arc::clone(&self.explored);
+        Ok(Box::new(match snapshot_bytes {
+            Some(bytes) => EmbeddedMachine::restore(bytes, workload, explored)?,
+            None => EmbeddedMachine::new(&self.initial_snapshot.clone()?, workload, explored)?,
+        }))
     }
 
     /// Creates the client set of one run, with a fresh reference model. Each client is created on
@@ -86,55 +92,8 @@ impl<M: StateMachine> GuestFactory for Guests<M> {
             clients: BTreeMap::new(),
             model: self.workload.model.as_ref().map(|model| model()),
             applied: Index(0),
+            entries: Entries::default(),
         })
-    }
-}
-
-/// One member's replica of the application's state machine.
-struct EmbeddedMachine<M: StateMachine> {
-    machine: M,
-    workload: Arc<Workload<M>>,
-}
-
-impl<M: StateMachine> Guest for EmbeddedMachine<M> {
-    /// Advances the state machine to a log index and timestamp, and checks that no
-    /// timed work is still due at that timestamp.
-    fn advance(&mut self, index: Index, time: LogTime) -> Check {
-        let position = Position::of(index, time);
-        self.machine.advance(position);
-
-        let due = self.machine.due();
-        ensure(due.is_none_or(|due| due > position.time).into(), "due", || {
-            format!(
-                "after `advance` to {:?}, `due` still returns {:?}; `advance` must remove \
-                 everything that is due by then",
-                position.time,
-                due.unwrap_or_default()
-            )
-        })
-    }
-
-    /// Decodes and applies a command, checks the workload's invariant, and returns the encoded
-    /// reply.
-    fn apply(&mut self, command: &[u8]) -> Result<Bytes, Violation> {
-        let reply = self.machine.apply(decode(command, "a command")?);
-
-        let result = (self.workload.invariant)(&self.machine);
-        result.map_err(|message| {
-            let says =
-                format!("{message}; the last command was {}", describe::<M::Command>(command));
-            Violation::found("invariant", says)
-        })?;
-
-        encode(&reply, "a reply")
-    }
-
-    fn snapshot(&self) -> Result<Bytes, Violation> {
-        encode(&self.machine.snapshot(), "a snapshot")
-    }
-
-    fn as_any(&self) -> &dyn Any {
-        &self.machine
     }
 }
 
@@ -146,6 +105,7 @@ struct Clients<M: StateMachine> {
     model: Option<Box<Model<M>>>,
     /// The log index of the latest command that any member has applied.
     applied: Index,
+    entries: Entries,
 }
 
 /// A client with its latest command and, once the command is applied, the reply.
@@ -190,19 +150,21 @@ impl<M: StateMachine> GuestClients for Clients<M> {
         commands.lock().expect("lock is not poisoned").insert(request_id, command.clone());
         state.command = command.clone();
         state.reply = None;
-        Ok(command)
+        encode(&Request { sent_after: self.applied.0, command: &command }, "a command")
     }
 
     /// Records the reply to an applied command and compares it with the reference model's reply.
     /// Only the first member to apply an index is considered.
     fn on_applied(&mut self, applied: &GuestApplied) -> Check {
         let GuestApplied { client, index, time, command, reply } = applied;
-        let position = Position::of(*index, *time);
-        if position.index <= self.applied {
+        if *index <= self.applied {
             return Ok(());
         }
 
-        self.applied = position.index;
+        let request = Request::decode(command);
+        let position = self.entries.place(*index, *time, &request);
+        let command = request.command;
+        self.applied = *index;
         self.client(*client).reply = Some(reply.clone());
 
         let Some(model) = &mut self.model else { return Ok(()) };

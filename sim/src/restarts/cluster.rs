@@ -3,11 +3,12 @@
 use super::Restarted;
 use super::build::{AnyBuild, AnyClients, Start};
 use super::directory::{Contents, Directory};
+use crate::check::machine::{EXPIRIES_MAX, next_expiry};
 use crate::checkers::{Check, Violation, describe, ensure};
 use crate::common::active_member;
 use crate::common::random::Random;
 use holm_runtime::state::replica::harness::{
-    AnyHarness, Payload, SnapshotAt, interrupted_snapshot, restored_snapshot,
+    AnyHarness, Payload, Replies, SnapshotAt, interrupted_snapshot, restored_snapshot,
 };
 use holm_runtime::{Applied, Index, Position};
 use holm_state::hash::StateHash;
@@ -44,6 +45,7 @@ pub(super) enum StepKind {
     Propose,
     Retry,
     PassTime,
+    ReachExpiries,
     Checkpoint,
     Restart,
     Kill,
@@ -171,7 +173,7 @@ pub(super) struct Cluster<'a> {
     /// The hash and a copy of the state in memory that the cluster began with.
     initial: Option<(u64, bytes::Bytes)>,
     /// The first result of the command at each index, and the member that produced it.
-    replies: BTreeMap<Index, (u64, Applied<Vec<u8>>)>,
+    replies: BTreeMap<Index, (u64, Applied<Replies>)>,
     /// The states that members had at each index.
     states: BTreeMap<Index, Vec<Observed>>,
     random: Random,
@@ -239,6 +241,7 @@ impl<'a> Cluster<'a> {
                 self.append(Payload::AdvanceClock, "a clock entry");
                 Ok(())
             }
+            StepKind::ReachExpiries => self.reach_expiries(member),
             StepKind::Checkpoint => self.checkpoint(member),
             StepKind::Restart => {
                 self.note(member, "closes its database and restarts");
@@ -310,39 +313,74 @@ impl<'a> Cluster<'a> {
         }
     }
 
+    /// Lets the cluster idle until everything in the state of `member` has expired.
+    fn reach_expiries(&mut self, member: usize) -> Check {
+        for _ in 0..EXPIRIES_MAX {
+            self.catch_up(member)?;
+            let due = self.members[member].run(|replica| replica.due())?;
+            let Some(time) = next_expiry(due, self.last.time) else { break };
+
+            self.last.time = time;
+            self.append(
+                Payload::AdvanceClock,
+                &format!("a clock entry for the expiry at {time:?}"),
+            );
+        }
+        Ok(())
+    }
+
     /// Proposes a command for each of some clients through `member`, and checks the replies.
     fn propose(&mut self, member: usize) -> Check {
         self.update_clients();
         let build = self.members[member].build;
-        let mut proposed = Vec::new();
+        let mut requests = Vec::new();
         for client in 1..=self.random.between(1, CLIENTS) {
             let (command, version) = self.clients[build].next(client, &mut self.random)?;
             // Skip a command that needs a later version: an old build could not apply it.
             if version <= self.version {
                 self.counts.commands += 1;
                 self.counts.new_commands += u64::from(version > self.builds[0].version());
-
-                // Most commands have an idempotency key, so that they can be retried. The log's
-                // last index is a unique one.
-                let key = (!self.random.one_in(UNKEYED_ONE_IN)).then_some(self.last.index.0);
-                let description = self.clients[build].describe_command(&command);
-                let at = self.append(Payload::Command(command.clone(), key), &description);
-                proposed.push((client, command, at));
+                requests.push((client, command));
             }
         }
 
+        // The clients are concurrent, so a `Batcher` may put their commands into one entry.
+        let commands_per_entry = if self.random.one_in(2) { 1 } else { requests.len().max(1) };
+        let mut entries = Vec::new();
+        for requests in requests.chunks(commands_per_entry) {
+            let commands: Vec<_> = requests.iter().map(|(_, command)| command.clone()).collect();
+            let descriptions: Vec<_> = commands
+                .iter()
+                .map(|command| self.clients[build].describe_command(command))
+                .collect();
+
+            // Most entries have an idempotency key, so that they can be retried. The log's last
+            // index is a unique one.
+            let key = (!self.random.one_in(UNKEYED_ONE_IN)).then_some(self.last.index.0);
+            let at = self.append(Payload::Commands(commands, key), &descriptions.join(", then "));
+            entries.push((at, requests));
+        }
+
         self.catch_up(member)?;
-        for (client, command, at) in proposed {
-            self.check_reply(member, client, &command, at)?;
+        for (at, requests) in entries {
+            let (_, Applied { reply: replies, .. }) = self.replies[&at.index].clone();
+            for ((client, command), reply) in requests.iter().zip(&replies) {
+                self.check_reply(member, *client, command, reply, at)?;
+            }
         }
         Ok(())
     }
 
     /// Lets the reference model and the client check the reply to a command that `member` has
     /// applied at the log position `at`.
-    fn check_reply(&mut self, member: usize, client: u64, command: &[u8], at: Position) -> Check {
-        let (_, Applied { reply, .. }) = &self.replies[&at.index];
-
+    fn check_reply(
+        &mut self,
+        member: usize,
+        client: u64,
+        command: &[u8],
+        reply: &[u8],
+        at: Position,
+    ) -> Check {
         // Only the newest build's model is used.
         let newest = self.clients.last_mut().expect("there is a build");
         if let Some(expected) = newest.model_reply(command, at)? {
@@ -364,7 +402,7 @@ impl<'a> Cluster<'a> {
     /// Proposes an earlier command again with its idempotency key.
     fn retry(&mut self, member: usize) -> Check {
         let is_keyed =
-            |(_, payload): &&(_, Payload)| matches!(payload, Payload::Command(_, Some(_)));
+            |(_, payload): &&(_, Payload)| matches!(payload, Payload::Commands(_, Some(_)));
         let keyed: Vec<_> =
             self.log.iter().rev().filter(is_keyed).take(RETRY_CANDIDATES).cloned().collect();
         let Some((first, payload)) = keyed.get(self.pick(keyed.len().max(1))) else {
@@ -375,7 +413,9 @@ impl<'a> Cluster<'a> {
         let at = self.append(payload.clone(), &format!("a retry of entry {}", first.index));
         self.update_clients();
         let (replier, mut applied) = self.replies[&first.index].clone();
-        applied.reply = self.clients.last().expect("there is a build").upgrade_reply(applied.reply);
+        let newest = self.clients.last().expect("there is a build");
+        applied.reply =
+            applied.reply.into_iter().map(|reply| newest.upgrade_reply(reply)).collect();
         self.replies.insert(at.index, (replier, applied));
         self.counts.commands += 1;
         self.catch_up(member)
@@ -423,8 +463,12 @@ impl<'a> Cluster<'a> {
                 self.replies.entry(at.index).or_insert((member.id, result.clone()));
             ensure((*first == result).into(), "exactly once", || {
                 let clients = &self.clients[member.build];
-                let now = clients.describe_reply(&result.reply);
-                let before = clients.describe_reply(&first.reply);
+                let describe = |replies: &Replies| {
+                    let replies = replies.iter().map(|reply| clients.describe_reply(reply));
+                    replies.collect::<Vec<_>>().join(", then ")
+                };
+                let now = describe(&result.reply);
+                let before = describe(&first.reply);
                 format!(
                     "member {} replies {now} to entry {}, but member {other} first replied {before}",
                     member.id, at.index
@@ -631,7 +675,8 @@ impl<'a> Cluster<'a> {
         self.last.index.0 += RESTORE_JUMP;
         for member in 0..self.members.len() {
             self.members[member].wipe();
-            self.members[member].snapshot = Some((restored_snapshot(&backup), self.last));
+            self.members[member].snapshot =
+                Some((restored_snapshot(&backup, self.last), self.last));
             self.counts.snapshots += 1;
             self.start(member)?;
             self.compare(member)?;

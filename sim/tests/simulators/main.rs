@@ -12,6 +12,7 @@ mod experiments;
 mod jepsen;
 mod metrics;
 mod node;
+mod production;
 mod programs;
 mod protocols;
 mod restarts;

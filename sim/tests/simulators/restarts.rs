@@ -15,6 +15,7 @@ use holm_sim::{
 use shop::{new, old};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::Duration;
 
 fn check_bank(mistake: Option<Mistake>, seeds: u64) -> Result<Restarted, FailedRestarts> {
     let open = move |path: &Path| Bank::open(&path.join("bank"), mistake, Arc::new(|_| Ok(())));
@@ -75,6 +76,10 @@ impl StateMachine for Total {
 
     fn advance(&mut self, to: Position) {
         self.index = to.index.0;
+    }
+
+    fn due(&self) -> Option<Duration> {
+        None
     }
 
     fn apply(&mut self, amount: u64) -> u64 {
@@ -148,8 +153,8 @@ fn only_safe_upgrade_passes() {
     let undeclared_command = check_shop::<new::Shop<1, 0, 1>>().unwrap_err();
     assert!(undeclared_command.violation.says.contains("the command at"), "{undeclared_command}");
     let uninitialized_field = check_shop::<new::Shop<1, 1, 0>>().unwrap_err();
-    let checker = uninitialized_field.violation.checker;
-    assert!(["equal states", "exactly once"].contains(&checker), "{uninitialized_field}");
+    let says = &uninitialized_field.violation.says;
+    assert!(says.contains("would lose `Item::deliveries`"), "{uninitialized_field}");
 }
 
 #[test]

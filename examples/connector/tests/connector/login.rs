@@ -44,7 +44,7 @@ async fn login_needs_approval_survives_failover_and_can_be_revoked() {
     let mut browser = Browser::default();
     browser.expect(&members[0], "POST /login", "No policy has").await;
     let allow = Command::Allow { user: "<ada>".into(), app: "wiki".into(), by: None };
-    cluster.node(1).propose(allow).await.unwrap();
+    let _ = cluster.node(1).propose(allow).await.unwrap();
     browser.expect(&members[0], "POST /login", "Approve this login").await;
     browser.expect(&members[0], "GET /enter?app=wiki", "Log in first").await;
 
@@ -57,7 +57,8 @@ async fn login_needs_approval_survives_failover_and_can_be_revoked() {
     browser.expect(&members[2], "GET /", "Hello, &lt;ada&gt;").await;
     browser.expect(&members[2], "GET /enter?app=wiki", "Welcome").await;
 
-    cluster.node(2).propose(Command::Revoke { user: "<ada>".into(), by: None }).await.unwrap();
+    let _ =
+        cluster.node(2).propose(Command::Revoke { user: "<ada>".into(), by: None }).await.unwrap();
     browser.expect(&members[2], "GET /enter?app=wiki", "No policy allows").await;
     browser.expect(&members[2], "POST /logout", "").await;
     browser.expect(&members[2], "GET /", "Log in at member 3").await;
@@ -67,7 +68,7 @@ async fn login_needs_approval_survives_failover_and_can_be_revoked() {
 async fn login_from_another_site_is_refused() {
     let cluster = Cluster::start(1, Policies::default).await;
     let allow = Command::Allow { user: "ada".into(), app: "wiki".into(), by: None };
-    cluster.node(1).propose(allow).await.unwrap();
+    let _ = cluster.node(1).propose(allow).await.unwrap();
     let member = web::routes(cluster.node(1), Box::new(|_, _| ())).await.unwrap();
 
     for (name, value, is_accepted) in [

@@ -2,7 +2,7 @@
 //! itself detects nondeterminism, incomplete snapshots and panics.
 
 use holm_sim::{Client, Random, Sweep, Workload};
-use jobs::{Command, Event, Queue, Reply, Timer};
+use jobs::{Command, Event, Queue, Reply};
 use std::collections::BTreeSet;
 
 #[test]
@@ -28,7 +28,7 @@ fn no_job_ends_twice(queue: &Queue) -> Result<(), String> {
 /// Finishes its jobs on time, late, twice or never.
 #[derive(Default)]
 struct CarelessWorker {
-    latest_lease: Option<Timer>,
+    latest_lease: Option<u64>,
 }
 
 impl Client<Queue> for CarelessWorker {

@@ -1,7 +1,7 @@
 //! Runs three members in one process, with simulated disks, a simulated network and a paused clock.
 
 use holm::{Node, testing::Cluster};
-use jobs::{ATTEMPTS_MAX, Command, Event, Queue, Reply, Timer};
+use jobs::{ATTEMPTS_MAX, Command, Event, Queue, Reply};
 use std::time::Duration;
 use tokio::sync::mpsc::{UnboundedReceiver, unbounded_channel};
 use tokio::time::timeout;
@@ -75,7 +75,7 @@ async fn enqueue(node: &Node<Queue>) -> u64 {
     }
 }
 
-async fn take(node: &Node<Queue>) -> Option<Timer> {
+async fn take(node: &Node<Queue>) -> Option<u64> {
     match node.propose(Command::Take { lease_ms: LEASE_MS }).await.unwrap().reply {
         Reply::Leased { lease, .. } => Some(lease),
         Reply::Empty => None,
@@ -83,6 +83,6 @@ async fn take(node: &Node<Queue>) -> Option<Timer> {
     }
 }
 
-async fn finish(node: &Node<Queue>, lease: Timer, result: &str) -> Reply {
+async fn finish(node: &Node<Queue>, lease: u64, result: &str) -> Reply {
     node.propose(Command::Finish { lease, result: result.into() }).await.unwrap().reply
 }

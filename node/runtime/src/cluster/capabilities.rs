@@ -8,6 +8,8 @@ use serde::{Deserialize, Serialize};
 const OLDEST_PROTOCOL: u8 = 4;
 /// The protocol level of 0.2.0, which replicates the revocation of access tokens.
 pub(crate) const TOKEN_REVOCATION: Capability = Capability::Protocol(5);
+/// The same level, which also keeps undelivered events, and ends the retries of a ticket.
+pub(crate) const LEVEL_5: Capability = Capability::Protocol(5);
 /// The same level, which also has stamps, and session tokens with a digest of their type.
 pub(crate) const STAMPS: Capability = Capability::Protocol(5);
 

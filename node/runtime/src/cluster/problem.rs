@@ -39,12 +39,22 @@ pub enum StateProblem {
         /// application's reads and proposals, and its watches wait. `Node::verify` still works.
         is_outvoted: bool,
     },
+    /// `due` has returned a past time for about two minutes, because `advance` does not remove what
+    /// has expired. The member still serves requests, and may lead.
+    Overdue,
 }
 
 impl StateProblem {
     /// All values of [`kind`](Self::kind).
-    pub const KINDS: &[&str] =
-        &["stalled", "loading", "cannot_save", "database_lost", "cannot_snapshot", "diverged"];
+    pub const KINDS: &[&str] = &[
+        "stalled",
+        "loading",
+        "cannot_save",
+        "database_lost",
+        "cannot_snapshot",
+        "diverged",
+        "overdue",
+    ];
 
     /// Returns the name of the variant, such as for the label of a metric.
     #[must_use]
@@ -56,6 +66,7 @@ impl StateProblem {
             Self::DatabaseLost => 3,
             Self::CannotSnapshot(_) => 4,
             Self::Diverged { .. } => 5,
+            Self::Overdue => 6,
         }]
     }
 
@@ -64,7 +75,7 @@ impl StateProblem {
     pub const fn blocks_requests(&self) -> bool {
         match self {
             Self::Stalled | Self::Loading | Self::DatabaseLost => true,
-            Self::CannotSave(_) | Self::CannotSnapshot(_) => false,
+            Self::CannotSave(_) | Self::CannotSnapshot(_) | Self::Overdue => false,
             Self::Diverged { is_outvoted, .. } => *is_outvoted,
         }
     }
@@ -90,6 +101,10 @@ impl StateProblem {
             Self::CannotSnapshot(reason) => {
                 ErrorMessage::without_hint(format!("its log grows without limit: {reason}"))
             }
+            Self::Overdue => ErrorMessage::new(
+                "something in the state is due, but does not expire",
+                "let `advance` remove all that `due` reports, for example with `Map::expire`",
+            ),
             Self::Diverged { detail, is_outvoted } => {
                 let summary = match is_outvoted {
                     true => "this member has diverged, so it refuses requests",

@@ -31,6 +31,7 @@ use snapshots::SnapshotManager;
 use stamps::{StampSetup, Stamps};
 use state_monitor::StateMonitor;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 pub(crate) struct Machine {
     pub(crate) applier: ApplierHandle,
@@ -118,4 +119,31 @@ impl Machine {
 fn publish_whether_only_voter(cx: &Context) {
     let is_only_voter = cx.raft.configuration().voters().map(|voter| voter.id).eq([cx.me]);
     cx.system.is_only_voter.store(is_only_voter, Ordering::Relaxed);
+}
+
+/// Waits for `work` of the application, which may be blocked by a lock that the caller of
+/// `shutdown` holds. Nothing depends on a state in memory, but a database must be closed.
+pub(super) fn wait_at_stop<T, F: Future<Output = T>>(
+    cx: &Context,
+    work: F,
+) -> impl Future<Output = Option<T>> + use<T, F> {
+    const WAIT_MAX: Duration = Duration::from_secs(5);
+
+    let node = cx.config.node;
+    let has_database = cx.system.has_database.load(Ordering::Relaxed);
+    async move {
+        if has_database {
+            return Some(work.await);
+        }
+
+        let result = tokio::time::timeout(WAIT_MAX, work).await.ok();
+        if result.is_none() {
+            tracing::error!(
+                node,
+                "stopping without the state machine, which has not returned for {WAIT_MAX:?}; look \
+                 for a lock that one of its methods or a read waits for"
+            );
+        }
+        result
+    }
 }

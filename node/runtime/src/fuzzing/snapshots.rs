@@ -41,7 +41,9 @@ pub fn fuzz_snapshots(data: &[u8]) -> bool {
         ([b'p', version, state @ ..], _) => open_store(with_compression(*version, state)),
         (_, ([b'e', version, state @ ..], records)) => {
             let base = with_compression(*version, state).into();
-            open_store([&restored_snapshot(&(base, POSITION))[..], &records.concat()].concat())
+            open_store(
+                [&restored_snapshot(&(base, POSITION), POSITION)[..], &records.concat()].concat(),
+            )
         }
         ([b'b', chunk_bytes, content @ ..], _) => read_backup(content, (*chunk_bytes).into()),
         (_, ([b'd', own @ ..], parts)) => {
@@ -110,7 +112,7 @@ fn read_backup(content: &[u8], chunk_bytes: usize) -> bool {
     file[content.len() - 1 - chunk_bytes % content.len()] ^= 1;
     assert!(Backup::read(file.into()).is_err(), "a flipped bit is detected");
 
-    open_store(restored_snapshot(&(backup.data().clone(), POSITION)).into())
+    open_store(restored_snapshot(&(backup.data().clone(), POSITION), POSITION).into())
 }
 
 /// Opens a database that has `receipts` (records of its log position) from a snapshot, and applies
@@ -131,7 +133,7 @@ fn open_database(own: &[u8], image: &[u8], receipts: &[&[u8]]) -> bool {
     let Ok(mut replica) = open(database, snapshot.into()) else { return false };
 
     let next = Position { index: POSITION.index.next(), ..POSITION };
-    let applied = replica.apply(next, &Payload::Command(Bytes::from_static(&[7]), Some(1)));
+    let applied = replica.apply(next, &Payload::Commands(vec![Bytes::from_static(&[7])], Some(1)));
     if applied.and_then(|_| replica.end_batch(next)).is_err() {
         return false;
     }

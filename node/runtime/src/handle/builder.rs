@@ -20,6 +20,7 @@ use crate::handle::member::sending::GroupQueues;
 use crate::handle::writes::admission::spawn_limit_monitor;
 use crate::handle::{Handle, Node, WeakHandle};
 use crate::health::status::{Role, Status};
+use crate::health::status_receiver::StatusReceiver;
 use crate::state::applier::AnyReplica;
 use crate::state::replica::Replica;
 use crate::storage::open::OpenError;
@@ -106,7 +107,7 @@ impl<S: StateMachine> NodeBuilder<S> {
     }
 
     /// Makes a simulated member declare a lower protocol level.
-    #[cfg(madsim)]
+    #[cfg(any(madsim, test))]
     #[doc(hidden)]
     pub const fn declare_protocol(mut self, protocol: u8) -> Self {
         self.options.capabilities.protocol = protocol;
@@ -114,7 +115,7 @@ impl<S: StateMachine> NodeBuilder<S> {
     }
 
     /// Makes a simulated member declare a lower [`StateMachine::STATE_VERSION`].
-    #[cfg(madsim)]
+    #[cfg(any(madsim, test))]
     #[doc(hidden)]
     pub const fn declare_state_version(mut self, version: u32) -> Self {
         self.options.state_version = version;
@@ -252,25 +253,24 @@ impl<S: StateMachine> NodeBuilder<S> {
         self
     }
 
-    /// Publishes the member's status to `sender` during [`open`](Self::open), before a [`Node`]
+    /// Returns a receiver of the member's status during [`open`](Self::open), before a [`Node`]
     /// exists. The status is published while the member waits for peers to repair its corrupt log,
     /// and when the member refuses to start because log entries are lost. Once the member is open,
     /// use [`Node::status`] instead.
-    pub fn startup_status(mut self, sender: watch::Sender<Status>) -> Self {
-        self.options.startup_status = sender;
-        self
+    pub fn startup_status(&self) -> StatusReceiver {
+        StatusReceiver(self.options.startup_status.subscribe())
     }
 
     /// Publishes the role `starting`, and returns the member's status until it is open.
     #[doc(hidden)]
-    pub fn announce_start(&self) -> watch::Receiver<Status> {
+    pub fn announce_start(&self) -> StatusReceiver {
         self.options.startup_status.send_replace(Status {
             cluster: self.options.config.cluster.clone(),
             node: self.options.config.node,
             role: Role::Starting.name().into(),
             ..Status::default()
         });
-        self.options.startup_status.subscribe()
+        self.startup_status()
     }
 
     /// Starts the member. `state` is the initial state of a new cluster, and an existing one keeps

@@ -266,6 +266,7 @@ impl Handle {
 }
 
 /// A handle that does not keep its member running.
+#[derive(Clone)]
 pub(crate) struct WeakHandle {
     requests: mpsc::WeakSender<DriverRequest>,
     pub(super) settings: Settings,

@@ -14,4 +14,7 @@ pub struct DeliveryReport {
     pub waiting_ms: u64,
     /// The first 200 characters of the latest error in that time.
     pub last_error: Option<String>,
+    /// The outbox's capacity, or 0 for a member of 0.1.6.
+    #[serde(default)]
+    pub capacity: u64,
 }

@@ -6,10 +6,11 @@
 //!
 //! The trailer is `causes of errors │ health of writes │ optional summary of access rules │
 //! certificates │ clusters │ optional error of a reload │ optional disk space │ deliveries │
-//! incarnations │ roles │ data directories │ ignored`. A new field goes at its end, and is missing
-//! in the response of an older build.
+//! incarnations │ roles │ data directories │ capacities of the deliveries │ ignored`. A new field
+//! goes at its end, and is missing in the response of an older build.
 
 use crate::health::certificate::REPORTED_CERTIFICATES_MAX;
+use crate::health::delivery::DeliveryReport;
 use crate::health::report::MemberReport;
 use holm_state::extension::Extension;
 use serde::de::DeserializeOwned;
@@ -25,6 +26,11 @@ pub(crate) fn encode_report(report: &MemberReport) -> Vec<u8> {
     let mut bytes = bytes.expect("a status is always serializable");
     bytes.extend_from_slice(report.page_url.as_bytes());
 
+    let deliveries = report.deliveries.iter().take(REPORTED_DELIVERIES_MAX);
+    let capacities: Vec<u64> = deliveries.clone().map(|delivery| delivery.capacity).collect();
+    let deliveries: Vec<_> =
+        deliveries.map(|it| (&it.event_type, it.pending, it.waiting_ms, &it.last_error)).collect();
+
     let trailer = (
         URL_END,
         report.error_causes.as_deref().unwrap_or_default(),
@@ -34,10 +40,11 @@ pub(crate) fn encode_report(report: &MemberReport) -> Vec<u8> {
         &report.clusters,
         &report.reload_error,
         report.disk_space,
-        &report.deliveries[..report.deliveries.len().min(REPORTED_DELIVERIES_MAX)],
+        deliveries,
         &report.incarnations,
         &report.roles,
         &report.data_directories,
+        capacities,
     );
     postcard::to_extend(&trailer, bytes).expect("a trailer is always serializable")
 }
@@ -51,7 +58,7 @@ pub(crate) fn decode_report(response: &[u8]) -> Option<MemberReport> {
     let page_url = std::str::from_utf8(parts.next()?).unwrap_or_default().to_owned();
     let trailer = &mut parts.next().unwrap_or_default();
 
-    Some(MemberReport {
+    let mut report = MemberReport {
         error_causes: take_field(trailer),
         writes: take_field(trailer),
         access: take_field(trailer).flatten(),
@@ -59,14 +66,33 @@ pub(crate) fn decode_report(response: &[u8]) -> Option<MemberReport> {
         clusters: take_field(trailer).unwrap_or_default(),
         reload_error: take_field(trailer).flatten(),
         disk_space: take_field(trailer).flatten(),
-        deliveries: take_field(trailer).unwrap_or_default(),
+        deliveries: take_deliveries(trailer),
         incarnations: take_field(trailer).unwrap_or_default(),
         roles: take_field(trailer).unwrap_or_default(),
         data_directories: take_field(trailer).unwrap_or_default(),
         status,
         page_url,
         ..MemberReport::default()
-    })
+    };
+
+    let capacities: Vec<u64> = take_field(trailer).unwrap_or_default();
+    for (delivery, capacity) in report.deliveries.iter_mut().zip(capacities) {
+        delivery.capacity = capacity;
+    }
+    Some(report)
+}
+
+/// Decodes the deliveries of a trailer, whose capacities come later.
+fn take_deliveries(trailer: &mut &[u8]) -> Vec<DeliveryReport> {
+    let deliveries: Vec<_> = take_field(trailer).unwrap_or_default();
+    let to_report = |(event_type, pending, waiting_ms, last_error)| DeliveryReport {
+        event_type,
+        pending,
+        waiting_ms,
+        last_error,
+        capacity: 0,
+    };
+    deliveries.into_iter().map(to_report).collect()
 }
 
 /// Decodes the next field of a trailer, and advances past it.
@@ -121,7 +147,7 @@ mod tests {
         report.roles = [(7, MemberRole::Learner)].into();
         report.data_directories = vec!["d".into()];
         let current = encode_report(&report);
-        assert_eq!(current, [&of_0_1_5[..], &[0, 1, 7, 4, 1, 1, b'd']].concat());
+        assert_eq!(current, [&of_0_1_5[..], &[0, 1, 7, 4, 1, 1, b'd', 0]].concat());
         assert_eq!(decode_report(&current).unwrap().roles, report.roles);
         assert_eq!(decode_report(&current).unwrap().data_directories, ["d"]);
     }

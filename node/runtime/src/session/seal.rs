@@ -20,6 +20,7 @@ use crate::state::system::wrapping::fill_random;
 use holm_raft_core::bug;
 use holm_state::codec::{self, Layout};
 use holm_state::digest;
+use holm_state::version::needed_version;
 use orion::hazardous::aead::xchacha20poly1305::SecretKey;
 use serde::Serialize;
 use std::fmt;
@@ -376,10 +377,13 @@ impl Sealer {
         fill_random(&*shared.entropy, &mut random);
         let nonce = token::nonce(&key, random, metadata.provenance);
 
-        // Every member must be able to open the token. It is no part of the state, so its fields
+        // Every member should be able to open the token. It is no part of the state, so its fields
         // need not wait for an upgrade, which a program may never request.
         let common_version = shared.system.common_version.load(Ordering::Relaxed);
         let version = shared.system.version().max(common_version);
+
+        // A field that is set must not be dropped, so older builds refuse such a token instead.
+        let version = needed_version(state, version).min(shared.supported_version);
         let state_version = shared.version_to_name(version, state);
         let has_names = !shared.system.has_older_release.load(Ordering::Relaxed);
         let format = Format { state_version, has_names };

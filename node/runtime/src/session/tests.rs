@@ -232,7 +232,7 @@ async fn plaintext_keys_never_reach_disk_or_trace() {
     }
     // Write enough for two snapshots, so that the log is compacted.
     for _ in 0..30 {
-        cluster[3].propose(Command::Add { name: "hits".into(), by: 1 }).await.unwrap();
+        let _ = cluster[3].propose(Command::Add { name: "hits".into(), by: 1 }).await.unwrap();
     }
     assert_eq!(cluster[1].session_keys().list().await.unwrap().len(), 3, "member 1 has all keys");
     let mut keys = Vec::new();

@@ -182,7 +182,7 @@ pub(crate) trait AnyReplica: Send {
     }
 
     /// See [`Replica::replace_initial`].
-    fn replace_initial(&mut self, _: &[u8]) -> Result<(), String> {
+    fn replace_initial(&mut self, _: &[u8]) -> Result<(), ReplicaError> {
         Ok(())
     }
 
@@ -215,7 +215,7 @@ impl<S: StateMachine> AnyReplica for Replica<S> {
         Self::copy_initial(self)
     }
 
-    fn replace_initial(&mut self, copy: &[u8]) -> Result<(), String> {
+    fn replace_initial(&mut self, copy: &[u8]) -> Result<(), ReplicaError> {
         Self::replace_initial(self, copy)
     }
 

@@ -6,6 +6,7 @@
 pub(crate) mod database;
 pub(crate) mod epoch_start;
 mod error;
+mod expiry;
 pub(crate) mod frozen;
 #[doc(hidden)]
 pub mod harness;
@@ -26,17 +27,20 @@ use crate::state::system::claims::Fence;
 use crate::state::views::JobControl;
 use bytes::Bytes;
 use database::DatabaseState;
+use expiry::ExpirySchedule;
 use holm_raft_core::probe::{self, Probe};
 use holm_raft_core::{EntryId, Index, LogTime, bug};
 use holm_state::codec::{self, Layout};
+use holm_state::context::ApplyContext;
 use holm_state::digest::digest;
 use holm_state::durable::{AnyView, ViewUse};
 use holm_state::hash::{StateHash, StateHasher};
 use holm_state::machine::{Position, StateMachine};
-use holm_state::version::with_version;
+use holm_state::version::{needed_version, with_version};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use std::any::type_name;
+use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -54,6 +58,11 @@ pub(crate) struct Replica<S> {
     pub(crate) leftover_error: Option<ReplicaError>,
     /// The index of the latest upgrade that this process has applied, and the layout before it.
     last_upgrade: Option<(Index, Layout)>,
+    /// A copy of the system state's rules, which saves each command a lock.
+    context: ApplyContext,
+    expiry: ExpirySchedule,
+    /// Whether a call has shown that the database does not implement `due`.
+    has_default_due: bool,
     /// Lets a test cluster see the state after each command.
     pub(crate) observer: Option<Observer<S>>,
     /// Set when the replica is opened, if the state is in a database.
@@ -64,6 +73,9 @@ impl<S: StateMachine> Replica<S> {
     pub(crate) fn new(state: S, system: Arc<system::SharedState>) -> Self {
         Self {
             state,
+            context: system.with_state(|system, _| system.apply_context()),
+            expiry: ExpirySchedule::default(),
+            has_default_due: false,
             system,
             has_logged_reply_error: false,
             leftover_error: None,
@@ -83,9 +95,20 @@ impl<S: StateMachine> Replica<S> {
         }
     }
 
+    fn update_context(&mut self) {
+        self.context = self.system.with_state(|system, _| system.apply_context());
+    }
+
     /// Checks that a snapshot of the state machine can be encoded and decoded again.
     pub(crate) fn check(&self) -> Result<(), ReplicaError> {
-        if S::is_always_readable() { Ok(()) } else { self.freeze().encode(0).map(drop) }
+        if S::is_always_readable() {
+            return Ok(());
+        }
+
+        // A new cluster keeps the initial state's fields of later versions.
+        let mut frozen = self.freeze();
+        frozen.upgrade = None;
+        frozen.encode(0).map(drop)
     }
 
     /// Ends a batch at the entry `last`. Commits the database's transaction, and publishes the
@@ -104,16 +127,17 @@ impl<S: StateMachine> Replica<S> {
         }
 
         let due = self.due()?;
-        self.system.set_app_expiry(due);
+        self.system.set_app_expiry(self.expiry.next(due));
+        self.system.is_overdue.store(self.expiry.is_overdue(), Ordering::Relaxed);
         Ok(())
     }
 
     /// Returns the log time at which the next item in the state machine expires.
     fn due(&mut self) -> Result<Option<Duration>, ReplicaError> {
-        match self.state.holm_database() {
-            Some(database) => database.0.due().map_err(ReplicaError::database("due")),
-            None => Ok(self.state.due()),
-        }
+        let Some(database) = self.state.holm_database() else { return Ok(self.state.due()) };
+        let (due, is_default) = database.0.due();
+        self.has_default_due = is_default;
+        due.map_err(ReplicaError::database("due"))
     }
 
     /// Publishes the size of the built-in store.
@@ -194,17 +218,18 @@ impl<S: StateMachine> Replica<S> {
         index: Index,
         now: LogTime,
     ) -> Result<ProposalResult<S::Reply>, ReplicaError> {
-        self.apply_observed(envelope, index, now, |_, _, _| {})
+        self.apply_observed(envelope, index, now, |_, _, _| ControlFlow::Continue(()))
     }
 
     /// Like [`apply`](Self::apply). Calls `observe` after each command that reaches the state
-    /// machine's `apply`, with the encoded command and its reply.
+    /// machine's `apply`, with the encoded command and its reply. A break skips the rest of a
+    /// batch.
     pub(crate) fn apply_observed(
         &mut self,
         envelope: &Envelope,
         index: Index,
         now: LogTime,
-        observe: impl FnMut(&mut Self, &[u8], &S::Reply),
+        observe: impl FnMut(&mut Self, &[u8], &S::Reply) -> ControlFlow<()>,
     ) -> Result<ProposalResult<S::Reply>, ReplicaError> {
         // The proposer checks its client's token again, and retries.
         if self.has_missed_revocation(envelope) {
@@ -239,7 +264,7 @@ impl<S: StateMachine> Replica<S> {
             Err(error) => return Ok(Err(error)),
         }
 
-        self.apply_new(envelope, index, now, observe)
+        self.context.run(|| self.apply_new(envelope, index, now, observe))
     }
 
     /// Applies a committed command that is not a retry, and caches its reply. The inner error goes
@@ -249,7 +274,7 @@ impl<S: StateMachine> Replica<S> {
         envelope: &Envelope,
         index: Index,
         now: LogTime,
-        mut observe: impl FnMut(&mut Self, &[u8], &S::Reply),
+        mut observe: impl FnMut(&mut Self, &[u8], &S::Reply) -> ControlFlow<()>,
     ) -> Result<ProposalResult<S::Reply>, ReplicaError> {
         if !matches!(envelope.body, Body::System(_)) {
             self.system.set_last_write(index);
@@ -285,12 +310,16 @@ impl<S: StateMachine> Replica<S> {
                 self.trace_entry(index, now, command);
                 self.advance(Position::of(index, now))?;
                 let reply = self.apply_command(command, index)?;
-                observe(self, command, &reply);
+                let _ = observe(self, command, &reply);
                 self.keep_reply(&envelope.dedup, now, index, &reply);
                 Ok(Ok(ProposalOutput::Applied(Applied { reply, index })))
             }
             Body::Batch(commands) => {
-                let reply = self.apply_batch(commands, index, now, observe)?;
+                let Some(reply) = self.apply_batch(commands, index, now, observe)? else {
+                    // A retry must not repeat the commands that have taken effect.
+                    self.store_reply(&envelope.dedup, now, index, Vec::new());
+                    return Ok(Err(RequestError::ReplyLost));
+                };
                 self.keep_reply(&envelope.dedup, now, index, &reply);
                 Ok(Ok(ProposalOutput::Batch(Applied { reply, index })))
             }
@@ -302,24 +331,30 @@ impl<S: StateMachine> Replica<S> {
         }
     }
 
-    /// Applies the commands of one entry in order, and returns their replies.
+    /// Applies the commands of one entry in order, and returns their replies, unless `observe`
+    /// breaks before the last one.
     fn apply_batch(
         &mut self,
         commands: &CommandList,
         index: Index,
         now: LogTime,
-        mut observe: impl FnMut(&mut Self, &[u8], &S::Reply),
-    ) -> Result<Vec<S::Reply>, ReplicaError> {
+        mut observe: impl FnMut(&mut Self, &[u8], &S::Reply) -> ControlFlow<()>,
+    ) -> Result<Option<Vec<S::Reply>>, ReplicaError> {
         self.advance(Position::of(index, now))?;
 
-        let mut replies = Vec::with_capacity(commands.iter().count());
+        let count = commands.iter().count();
+        let mut replies = Vec::with_capacity(count);
         for command in commands.iter() {
             let reply = self.apply_command(command, index)?;
-            observe(self, command, &reply);
+            let flow = observe(self, command, &reply);
             replies.push(reply);
+
+            if flow.is_break() && replies.len() < count {
+                return Ok(None);
+            }
             bug!(BatchAppliedInPart => break);
         }
-        Ok(replies)
+        Ok(Some(replies))
     }
 
     /// Reports an entry to the simulator's model of the store.
@@ -397,6 +432,7 @@ impl<S: StateMachine> Replica<S> {
             system::Command::AdvanceClock => {
                 self.trace_entry(index, now, &[]);
                 self.advance(Position::of(index, now))?;
+                self.expiry.on_clock_entry();
             }
             system::Command::RaiseVersion(version) => {
                 ReplicaError::check_version(version, S::STATE_VERSION)?;
@@ -411,14 +447,25 @@ impl<S: StateMachine> Replica<S> {
             _ => {}
         }
 
-        Ok(self.system.apply(command, index, now))
+        let reply = self.system.apply(command, index, now);
+        self.update_context();
+        Ok(reply)
     }
 
     /// Tells the state machine an entry's index and log time, so that it can expire data.
     fn advance(&mut self, to: Position) -> Result<(), ReplicaError> {
-        match self.transaction()? {
-            Some(database) => database.0.advance(to).map_err(ReplicaError::database("advance"))?,
-            None => self.state.advance(to),
+        self.expiry.on_advance(to.time);
+        let Some(database) = self.transaction()? else {
+            self.state.advance(to);
+            return Ok(());
+        };
+
+        let (result, is_default) = database.0.advance(to);
+        result.map_err(ReplicaError::database("advance"))?;
+
+        // A database can't be copied, so `open` could not try its `advance`.
+        if !is_default && self.has_default_due {
+            return Err(ReplicaError::MissingDue);
         }
         Ok(())
     }
@@ -431,7 +478,7 @@ impl<S: StateMachine> Replica<S> {
     ) -> Result<(), ReplicaError> {
         if self.system.version() < S::STATE_VERSION {
             let command = system::Command::RaiseVersion(S::STATE_VERSION).encode();
-            self.apply_system(&command, index, now)?;
+            self.context.run(|| self.apply_system(&command, index, now))?;
         }
         Ok(())
     }
@@ -578,6 +625,10 @@ impl<S: StateMachine> Replica<S> {
 
         // The cache is a part of each snapshot, which older builds may load.
         let layout = self.layout_at(index);
+        if !layout.is_newest() && needed_version(reply, layout.version()) > layout.version() {
+            return Some(encode_whole_or_nothing(reply, layout));
+        }
+
         let encoded = layout.run(|| {
             let bytes = codec::encode(reply, Vec::new())?;
             codec::check(reply, &bytes).map(|()| bytes)
@@ -590,6 +641,16 @@ impl<S: StateMachine> Replica<S> {
             tracing::error!(%index, "a reply cannot be cached for retries: {reason}");
         }
         Some(encoded.unwrap_or_default())
+    }
+}
+
+/// Encodes a reply that sets a field which `layout` omits. Older builds ignore trailing bytes in
+/// the cache, but would misread any other field, so such a reply is lost.
+fn encode_whole_or_nothing(reply: &impl Serialize, layout: Layout) -> Vec<u8> {
+    let whole = codec::encode(reply, Vec::new());
+    match (whole, layout.run(|| codec::encode(reply, Vec::new()))) {
+        (Ok(whole), Ok(reduced)) if whole.starts_with(&reduced) => whole,
+        _ => Vec::new(),
     }
 }
 

@@ -17,6 +17,7 @@ use tokio::time::Instant;
 
 /// The result of an applied command: the state machine's reply and the command's log index.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[must_use = "the reply may be a rejection"]
 pub struct Applied<R> {
     /// The value that [`StateMachine::apply`](crate::StateMachine::apply) returned.
     pub reply: R,

@@ -26,6 +26,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 use claims::ClaimTable;
 use epochs::{EpochTable, Subject};
 use holm_raft_core::{Index, LogTime, bug};
+use holm_state::context::ApplyContext;
 use keys::KeyTable;
 use revoked_tokens::RevokedTokens;
 use serde::{Deserialize, Serialize};
@@ -54,6 +55,10 @@ pub(crate) enum Command {
     SetInitialVersion(u32),
     /// Revokes these access tokens of the HTTP API.
     RevokeTokens(BTreeSet<TokenHash>),
+    /// Makes the cluster require protocol level 5, under which a delivery loses no event.
+    RaiseProtocol,
+    /// Ends a restore or recovery: outboxes and tables continue above this entry's index.
+    RaiseEpochFloor,
 }
 
 /// The reply to a system command. Replies are cached for retries.
@@ -67,6 +72,7 @@ pub(crate) enum Reply {
     VersionRaised,
     RepliesEvicted,
     RevokeTokens(revoked_tokens::Reply),
+    Raised,
 }
 
 impl Reply {
@@ -81,7 +87,9 @@ impl Reply {
             // A release gets `NotHeld` even if it succeeds.
             Self::Claim(claims::Reply::Granted { .. } | claims::Reply::NotHeld) => false,
             Self::Claim(_) => true,
-            Self::ClockAdvanced | Self::VersionRaised | Self::RepliesEvicted => false,
+            Self::ClockAdvanced | Self::VersionRaised | Self::RepliesEvicted | Self::Raised => {
+                false
+            }
         }
     }
 }
@@ -133,6 +141,10 @@ pub struct State {
     pub(crate) has_evictions: bool,
     /// The same for the command that sets a new cluster's version.
     pub(crate) has_initial_version: bool,
+    /// Whether the log has had a command of protocol level 5, other than a revocation.
+    has_level_5: bool,
+    /// The index of the latest `RaiseEpochFloor`, or 0.
+    epoch_floor: u64,
 }
 
 /// The snapshot format of the system state: the number and the encoded bytes of each non-empty
@@ -150,6 +162,9 @@ const HAS_EVICTIONS: u8 = 7;
 const HAS_INITIAL_VERSION: u8 = 8;
 /// Absent until the first revocation, because 0.1.6 rejects it.
 const REVOKED_TOKENS: u8 = 9;
+/// Likewise absent until their first command.
+const HAS_LEVEL_5: u8 = 10;
+const EPOCH_FLOOR: u8 = 11;
 
 impl State {
     /// Applies the system command of the log entry at `index`, whose timestamp is `now`. Each
@@ -166,7 +181,10 @@ impl State {
                 Reply::ClockAdvanced
             }
 
-            Command::Ticket(command) => Reply::Ticket(self.tickets.apply(command, now)),
+            Command::Ticket(command) => {
+                self.has_level_5 |= matches!(command, tickets::Command::Redeem { .. });
+                Reply::Ticket(self.tickets.apply(command, now))
+            }
             Command::Key(command) => Reply::Key(self.keys.apply(command, index, now)),
             Command::Claim(command) => Reply::Claim(self.claims.apply(command, index, now)),
             Command::RevokeTokens(tokens) => {
@@ -195,7 +213,21 @@ impl State {
                 self.has_evictions = true;
                 Reply::RepliesEvicted
             }
+
+            Command::RaiseProtocol => {
+                self.has_level_5 = true;
+                Reply::Raised
+            }
+            Command::RaiseEpochFloor => {
+                self.epoch_floor = index.0;
+                self.apply(Command::RaiseProtocol, index, now)
+            }
         }
+    }
+
+    /// Returns the rules for the application's next command.
+    pub(crate) const fn apply_context(&self) -> ApplyContext {
+        ApplyContext { epoch_floor: self.epoch_floor, keeps_pending_events: self.has_level_5 }
     }
 
     /// Returns the log time at which the next item of any part expires.
@@ -234,6 +266,8 @@ impl From<State> for Parts {
             has_batches,
             has_evictions,
             has_initial_version,
+            has_level_5,
+            epoch_floor,
         } = state;
         bug!(SnapshotWithoutRevocations => epochs = EpochTable::default());
 
@@ -257,16 +291,20 @@ impl From<State> for Parts {
         if revoked_tokens != RevokedTokens::default() {
             add(REVOKED_TOKENS, postcard::to_stdvec(&revoked_tokens));
         }
+        if epoch_floor > 0 {
+            add(EPOCH_FLOOR, postcard::to_stdvec(&epoch_floor));
+        }
 
         // A flag is a part without bytes.
-        if has_batches {
-            add(HAS_BATCHES, Ok(Vec::new()));
-        }
-        if has_evictions {
-            add(HAS_EVICTIONS, Ok(Vec::new()));
-        }
-        if has_initial_version {
-            add(HAS_INITIAL_VERSION, Ok(Vec::new()));
+        for (number, is_set) in [
+            (HAS_BATCHES, has_batches),
+            (HAS_EVICTIONS, has_evictions),
+            (HAS_INITIAL_VERSION, has_initial_version),
+            (HAS_LEVEL_5, has_level_5),
+        ] {
+            if is_set {
+                add(number, Ok(Vec::new()));
+            }
         }
 
         bug!(SnapshotWithoutVersion => return parts);
@@ -290,12 +328,14 @@ impl TryFrom<Parts> for State {
                 EPOCHS => state.epochs = decode_part(number, &bytes)?,
                 CLAIMS => state.claims = decode_part(number, &bytes)?,
                 REVOKED_TOKENS => state.revoked_tokens = decode_part(number, &bytes)?,
+                EPOCH_FLOOR => state.epoch_floor = decode_part(number, &bytes)?,
                 STATE_VERSION => state.version = decode_part(number, &bytes)?,
 
                 // A flag is a part without bytes.
                 HAS_BATCHES => state.has_batches = true,
                 HAS_EVICTIONS => state.has_evictions = true,
                 HAS_INITIAL_VERSION => state.has_initial_version = true,
+                HAS_LEVEL_5 => state.has_level_5 = true,
 
                 // Skipping a later version's part would make this member diverge.
                 other => return Err(format!("unknown part {other} of the system state")),
@@ -375,6 +415,23 @@ mod tests {
         state.apply(command, Index(3), LogTime(0));
 
         let golden = [2, HAS_INITIAL_VERSION, 0, STATE_VERSION, 1, 2];
+        assert_eq!(postcard::to_stdvec(&state).unwrap(), golden);
+        assert_eq!(postcard::from_bytes::<State>(&golden).unwrap(), state);
+    }
+
+    #[test]
+    fn level_5_matches_golden_bytes() {
+        assert_eq!(Command::RaiseProtocol.encode(), [1, 9][..]);
+        assert_eq!(Command::RaiseEpochFloor.encode(), [1, 10][..]);
+
+        let name = TicketHash([7; 32]);
+        let redeem = tickets::Command::Redeem { name, purpose: vec![1], consumer: vec![2] };
+        let golden = [&[1, 1, 4][..], &[7; 32], &[1, 1, 1, 2]].concat();
+        assert_eq!(Command::Ticket(redeem).encode(), golden);
+
+        let mut state = State::default();
+        state.apply(Command::RaiseEpochFloor, Index(3), LogTime(0));
+        let golden = [2, EPOCH_FLOOR, 1, 3, HAS_LEVEL_5, 0];
         assert_eq!(postcard::to_stdvec(&state).unwrap(), golden);
         assert_eq!(postcard::from_bytes::<State>(&golden).unwrap(), state);
     }

@@ -13,11 +13,12 @@ use super::{
 };
 use crate::cluster::capabilities::AgedConfirmation;
 use crate::config::mark::MARK;
-use crate::messages::identity::Identity;
+use crate::messages::identity::{Identity, MachineName};
 use crate::messages::origin::{Fingerprint, Origin};
 use crate::state::system::IsolationRecord;
 use bytes::Bytes;
 use holm_raft_core::{MemberId, Metadata, NodeId, bug};
+use holm_state::machine::STORE_NAME;
 use holm_wal::{Disk, Error};
 use std::io;
 
@@ -95,6 +96,12 @@ impl MemberFiles {
             is_witness: exists(witness::MARKER),
             corrupt,
         })
+    }
+
+    /// Whether the data is the built-in store's. The first releases have not recorded that.
+    pub(crate) fn is_store(&self) -> Option<bool> {
+        let store = MachineName { name: STORE_NAME.into(), ..MachineName::default() };
+        self.identity.as_ref().map(|identity| identity.machine == store)
     }
 
     /// Whether there is a copy or a hash of the initial state. Releases before 0.1.5 kept neither.

@@ -362,6 +362,9 @@ impl Recovery {
         let meta =
             SnapshotMeta { last, time: end.time, configuration, configuration_index: last.index };
         let compact = Some(meta.log_start());
+        let is_store =
+            MemberFiles::load(&**disk, me).is_ok_and(|files| files.is_store() == Some(true));
+        let state = if is_store { state.of_store() } else { state };
         save_epoch_start(disk, &snapshots, meta, state).await?;
 
         // Opening a corrupt log cuts it off at the corruption, which may drop the newest

@@ -37,8 +37,8 @@ const BUFFERED_BYTES_MAX: u64 = 32 << 20;
 ///
 /// `state` is the initial state that the member is opened with. The replay starts from the oldest
 /// retained state, and ends after the entry `last`, or else after the last entry that the member
-/// knows to be committed. If `visit` breaks, it ends with that command's entry, so the rest of a
-/// batch is still applied. Expiries and upgrades of the state version occur as they did on the
+/// knows to be committed. If `visit` breaks, it ends with that command, even within a batch.
+/// Expiries and upgrades of the state version occur as they did on the
 /// member. `visit` gets only what reaches [`StateMachine::apply`], and so no retries.
 ///
 /// The function takes no lock and writes nothing, so the member may be running. It blocks.
@@ -62,18 +62,22 @@ const BUFFERED_BYTES_MAX: u64 = 32 << 20;
 /// where
 ///     S: StateMachine<Command: Debug> + Default,
 /// {
-///     let mut last_good = None;
+///     let mut mistake = None;
 ///     replay(data_dir, S::default(), None, |step| {
 ///         if is_valid(step.state) {
 ///             return Continue(());
 ///         }
 ///         println!("invalid after entry {}: {:?}", step.index, step.command);
-///         last_good = Some(Index(step.index.0 - 1));
+///         mistake = Some((step.index, step.offset));
 ///         Break(())
 ///     })?;
 ///
-///     let last_good = last_good.ok_or("the invariant always holds")?;
-///     let before = replay(data_dir, S::default(), Some(last_good), |_| Continue(()))?;
+///     // End with the previous entry, or with the previous command of a shared one.
+///     let (index, offset) = mistake.ok_or("the invariant always holds")?;
+///     let last = if offset == 0 { Index(index.0 - 1) } else { index };
+///     let before = replay(data_dir, S::default(), Some(last), |step| {
+///         if step.index == index && step.offset + 1 == offset { Break(()) } else { Continue(()) }
+///     })?;
 ///     if !is_valid(before.state()) {
 ///         return Err("the state was invalid before that command".into());
 ///     }
@@ -133,13 +137,15 @@ pub fn replay<S: StateMachine>(
         let time = Duration::from_millis(entry.time.0);
 
         let mut flow = ControlFlow::Continue(());
+        let mut offset = 0;
         replay.apply(&entry, |replica, encoded, reply| {
             // `apply` has consumed the command, which need not be `Clone`.
-            if flow.is_continue()
-                && let Ok(command) = replica.decode_command(encoded, index)
-            {
-                flow = visit(ReplayStep { index, time, command, reply, state: &replica.state });
+            if let Ok(command) = replica.decode_command(encoded, index) {
+                let state = &replica.state;
+                flow = visit(ReplayStep { index, offset, time, command, reply, state });
             }
+            offset += 1;
+            flow
         })?;
         if flow.is_break() {
             break;
@@ -153,6 +159,8 @@ pub fn replay<S: StateMachine>(
 pub struct ReplayStep<'a, S: StateMachine> {
     /// The index of the command's entry, which the commands of a batch share.
     pub index: Index,
+    /// The number of earlier commands in that entry.
+    pub offset: usize,
     /// The log time of that entry.
     pub time: Duration,
     /// The command.
@@ -169,7 +177,8 @@ impl<S: StateMachine> fmt::Debug for ReplayStep<'_, S> {
     }
 }
 
-/// The replicated state at the index where a [`replay`] has ended.
+/// The replicated state at the index where a [`replay`] has ended, or that of a
+/// [backup](Self::of_backup).
 pub struct Replay<S> {
     replica: Replica<S>,
     /// The last applied entry, and the members at that entry.
@@ -248,13 +257,17 @@ impl<S: StateMachine> Replay<S> {
 
         let mut replay = Self::start(&mut log, state, index)?;
         for entry in log.entries(replay.index(), index) {
-            replay.apply(&entry?, |_, _, _| {})?;
+            replay.apply(&entry?, |_, _, _| ControlFlow::Continue(()))?;
         }
         Ok(replay)
     }
 
-    /// Returns the state in a backup.
-    #[doc(hidden)]
+    /// Loads the state in a backup, for example to look up what a mistake has deleted. `state` is
+    /// the initial state that a member is opened with. The function blocks.
+    ///
+    /// # Errors
+    /// [`ReplayError::Storage`] for a database or the backup of another state machine, and
+    /// [`ReplayError::State`] if this build would misread the backup.
     pub fn of_backup(backup: &Backup, state: S) -> Result<Self, ReplayError> {
         let header = backup.header();
         let mut replay = Self::new(state, header.machine(), header.cluster(), header.source())?;
@@ -335,12 +348,7 @@ impl<S: StateMachine> Replay<S> {
         let mut hash = self.replica.hash_initial().hash;
         if let Some(stored) = files.initial_state.as_ref().filter(|copy| copy.contents.hash != hash)
         {
-            self.replica.replace_initial(&stored.snapshot).map_err(|reason| {
-                ReplayError::State(format!(
-                    "the stored initial state can't be decoded ({reason}); run the build that \
-                     wrote it"
-                ))
-            })?;
+            self.replica.replace_initial(&stored.snapshot).map_err(ReplayError::of_replica)?;
             hash = stored.contents.hash;
         }
 
@@ -374,6 +382,7 @@ impl<S: StateMachine> Replay<S> {
         let mut replies = Vec::new();
         let result = self.apply(entry, |_, _, reply| {
             replies.push(postcard::to_stdvec(reply).unwrap_or_default());
+            ControlFlow::Continue(())
         })?;
 
         Ok(match result {
@@ -395,7 +404,7 @@ impl<S: StateMachine> Replay<S> {
     fn apply(
         &mut self,
         entry: &Entry,
-        observe: impl FnMut(&mut Replica<S>, &[u8], &S::Reply),
+        observe: impl FnMut(&mut Replica<S>, &[u8], &S::Reply) -> ControlFlow<()>,
     ) -> Result<Option<ProposalResult<S::Reply>>, ReplayError> {
         let index = entry.id.index;
         let unknown_format = || {

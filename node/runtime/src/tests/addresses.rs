@@ -51,7 +51,7 @@ async fn cluster_forms_after_late_dns() {
 #[tokio::test(start_paused = true)]
 async fn moved_members_reconnect_via_topology() {
     let mut cluster = Cluster::<Counter>::start(3).await;
-    cluster[1].propose(5).await.unwrap();
+    let _ = cluster[1].propose(5).await.unwrap();
     cluster.stop(1..=3).await;
     (1..=3).for_each(|id| cluster.member(id).address = Some(format!("moved-{id}.test:7600")));
     cluster.open(2).await;

@@ -92,7 +92,7 @@ async fn expired_tokens_stay_refused_when_log_time_goes_back() {
     let before = sessions(&cluster[1]).await;
     let old = seal(&before, "ada");
     sleep(2 * SECOND).await;
-    cluster[1].propose(Command::Add { name: "sum".into(), by: 1 }).await.unwrap();
+    let _ = cluster[1].propose(Command::Add { name: "sum".into(), by: 1 }).await.unwrap();
 
     // Without a quorum, the member's clock runs on while log time stands still.
     cluster.stop([2, 3]).await;
@@ -105,7 +105,7 @@ async fn expired_tokens_stay_refused_when_log_time_goes_back() {
     cluster.open(3).await;
     cluster[2].read(|_| ()).await.unwrap();
     let fresh = seal(&sessions(&cluster[2]).await, "eve");
-    cluster[1].propose(Command::Add { name: "sum".into(), by: 1 }).await.unwrap();
+    let _ = cluster[1].propose(Command::Add { name: "sum".into(), by: 1 }).await.unwrap();
     cluster[1].handle.catch_up().await.unwrap();
     let opened = |sessions| [&old, &recent, &fresh].map(|token| opens(sessions, token));
     assert_eq!(opened(&before), [false, false, true]);

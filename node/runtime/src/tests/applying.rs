@@ -91,7 +91,7 @@ async fn start_in_real_time(adjust: fn(&mut Config)) -> Cluster<Sum> {
 async fn check_slow_apply_causes_no_election() {
     // An election would start after 300 ms without a heartbeat.
     let cluster = start_in_real_time(|config| config.election_ticks = 30).await;
-    cluster[1].propose(Command::Add(1)).await.unwrap();
+    let _ = cluster[1].propose(Command::Add(1)).await.unwrap();
     let elections = || cluster.nodes().map(|node| node.status().borrow().elections).sum::<u64>();
     let before = elections();
     propose_all(&cluster, 30, Command::AddSlowly(1)).await;
@@ -165,7 +165,7 @@ impl StateMachine for Alarm {
 async fn first_apply_and_expiry_run_off_runtime_thread() {
     let cluster = Cluster::<Alarm>::start(3).await;
     IS_RUNTIME_THREAD.set(true);
-    cluster[1].propose(Duration::from_millis(100)).await.unwrap();
+    let _ = cluster[1].propose(Duration::from_millis(100)).await.unwrap();
     wait_until(async || cluster[1].read(|alarm| alarm.due.is_none()).await.unwrap()).await;
     assert_eq!(
         cluster[1].read(|alarm| alarm.expired_on_runtime_thread).await.unwrap(),
@@ -181,13 +181,13 @@ async fn confirmed_read_waits_for_slow_apply() {
     let slow = tokio::task::spawn(async move { slow.propose(Command::AddVerySlowly(1)).await });
     wait_for_status(&cluster[3], |status| status.commit > before).await;
     assert_eq!(cluster[3].read(|sum| sum.0).await.unwrap(), 2);
-    slow.await.unwrap().unwrap();
+    let _ = slow.await.unwrap().unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn slow_apply_limits_waiting_requests() {
     let cluster = start_in_real_time(|config| config.waiting_requests_max = 5).await;
-    cluster[1].propose(Command::Add(1)).await.unwrap();
+    let _ = cluster[1].propose(Command::Add(1)).await.unwrap();
     let propose = || {
         let node = cluster[1].clone();
         tokio::task::spawn(async move { node.propose(Command::AddSlowly(1)).await })
@@ -219,11 +219,11 @@ async fn waiting_commands_are_limited_in_bytes() {
     };
 
     let (first, second) = tokio::join!(put(), put());
-    first.unwrap();
+    let _ = first.unwrap();
     assert_eq!(second, Err(Error::Busy { limit: "waiting_bytes_max" }));
 
     // An applied command no longer counts.
-    put().await.unwrap();
+    let _ = put().await.unwrap();
 }
 
 #[tokio::test(start_paused = true)]
@@ -261,7 +261,7 @@ async fn read_from_index_sees_remote_write() {
 async fn lease_read_sees_earlier_writes() {
     let cluster = Cluster::<Sum>::start(3).await;
     for written in 1..=20 {
-        cluster[1].propose(Command::Add(1)).await.unwrap();
+        let _ = cluster[1].propose(Command::Add(1)).await.unwrap();
         for reader in cluster.nodes() {
             assert_eq!(reader.read_lease(|sum| sum.0).await.unwrap(), written);
         }
@@ -275,7 +275,7 @@ async fn lease_read_sees_earlier_writes() {
 async fn log_bytes_threshold_triggers_snapshot() {
     let cluster = Cluster::<Sum>::start_with(3, |config| config.snapshot_log_bytes = 2_000).await;
     for _ in 0..40 {
-        cluster[1].propose(Command::Add(1)).await.unwrap();
+        let _ = cluster[1].propose(Command::Add(1)).await.unwrap();
     }
     let mut status = cluster[1].status();
     let snapshot_index = status.wait_for(|status| status.snapshot > 0).await.unwrap().snapshot;
@@ -312,16 +312,16 @@ async fn large_state_defers_next_snapshot() {
         let value = vec![7; bytes].into();
         node.propose(store::Command::Put { key: key.into(), value, expect: None }).await.unwrap()
     };
-    put("large", 1 << 20).await;
+    let _ = put("large", 1 << 20).await;
     for _ in 0..20 {
-        put("small", 10).await;
+        let _ = put("small", 10).await;
     }
     let mut status = node.status();
     let taken = status.wait_for(|status| status.snapshot > 0).await.unwrap().snapshot;
     for _ in 0..200 {
-        put("small", 10).await;
+        let _ = put("small", 10).await;
     }
     assert_eq!(node.status_now().snapshot, taken);
-    put("large", 1 << 20).await;
+    let _ = put("large", 1 << 20).await;
     status.wait_for(|status| status.snapshot > taken).await.unwrap();
 }

@@ -15,7 +15,7 @@ type Proposal<R> = JoinHandle<Result<Applied<R>, Error>>;
 /// Returns a batcher that has a session.
 async fn ready<S: StateMachine>(node: &Node<S>, first: S::Command) -> Batcher<S> {
     let batcher = node.batcher();
-    batcher.propose(first).await.unwrap();
+    let _ = batcher.propose(first).await.unwrap();
     batcher
 }
 
@@ -121,7 +121,7 @@ async fn caller_that_leaves_before_submission_has_no_effect() {
 
     cluster.heal();
     for proposal in [lone, sharing, waiting] {
-        proposal.await.unwrap().unwrap();
+        let _ = proposal.await.unwrap().unwrap();
     }
     assert_eq!(cluster[leader].read(|counter| counter.0).await, Ok(100_111));
 }

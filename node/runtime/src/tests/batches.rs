@@ -36,6 +36,6 @@ async fn batch_above_a_limit_has_no_effect() {
     assert!(matches!(endless, Err(Error::TooLarge { what: "a batch", .. })), "{endless:?}");
     let three = node.propose_batch((0..3).map(put)).await;
     assert!(matches!(three, Err(Error::StoreFull { bytes: 0, growth: 1_050, .. })), "{three:?}");
-    node.propose_batch((0..2).map(put)).await.unwrap();
+    let _ = node.propose_batch((0..2).map(put)).await.unwrap();
     assert_eq!(node.read(Store::revision).await, Ok(2));
 }

@@ -13,7 +13,7 @@ async fn start() -> Cluster<Counter> {
     let cluster = Cluster::<Counter>::new(3).encrypted();
     let cluster = cluster.with_options(|_, it| it.form_if_new(true).join_if_formed(true));
     let cluster = cluster.started().await;
-    cluster[1].propose(7).await.unwrap();
+    let _ = cluster[1].propose(7).await.unwrap();
     cluster
 }
 
@@ -90,7 +90,7 @@ async fn wiped_sole_founder_remembers_cluster_until_explicit_bootstrap() {
     expect_refusal(open_sole_founder(&cluster, Start::Join).await).await;
 
     let founder = open_sole_founder(&cluster, Start::Bootstrap).await;
-    founder.propose(1).await.unwrap();
+    let _ = founder.propose(1).await.unwrap();
 }
 
 #[tokio::test(start_paused = true)]

@@ -28,7 +28,7 @@ async fn start_transfer() -> Cluster<Store> {
     cluster[3].shutdown().await;
     for number in 0..VALUES {
         let put = Command::Put { key: number.to_string(), value: value(number), expect: None };
-        cluster[1].propose(put).await.unwrap();
+        let _ = cluster[1].propose(put).await.unwrap();
     }
     for id in [1, 2] {
         cluster[id].snapshot().await.unwrap();
@@ -115,12 +115,12 @@ async fn slightly_lagging_follower_gets_entries() {
     let [leader, laggard, _] = cluster.leader_and_followers().await;
     // After each snapshot, the log is compacted up to the previous one.
     for _ in 0..100 {
-        cluster[laggard].propose(1).await.unwrap();
+        let _ = cluster[laggard].propose(1).await.unwrap();
     }
     let last = cluster[leader].status_now().last;
     cluster.kill(laggard);
     for _ in 0..39 {
-        cluster[leader].propose(1).await.unwrap();
+        let _ = cluster[leader].propose(1).await.unwrap();
     }
     wait_for_status(&cluster[leader], |status| status.snapshot > last + 10).await;
     assert_eq!(cluster.restart(laggard).await.read(|counter| counter.0).await, Ok(139));

@@ -99,7 +99,7 @@ async fn fenced_command_after_expiry_is_refused() {
         Err(ClaimError::Lost),
         "refused by the local clock"
     );
-    second.propose(put("second")).await.unwrap();
+    let _ = second.propose(put("second")).await.unwrap();
     // The claim has expired in log time, although no other member has claimed the key.
     cluster.advance_clocks(CLAIM_DURATION);
     let late = second.fence().clone();

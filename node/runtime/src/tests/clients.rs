@@ -36,7 +36,7 @@ async fn client_survives_leader_shutdown() {
     let proposals: Vec<_> = (0..200).map(propose).collect();
     cluster[leader].shutdown().await;
     for proposal in proposals {
-        proposal.await.unwrap();
+        let _ = proposal.await.unwrap();
     }
     assert_eq!(cluster[other].read(|sum| sum.0).await.unwrap(), 200);
 }
@@ -53,7 +53,7 @@ async fn client_reopens_expired_session() {
         // Log time only advances with new entries.
         let until = tokio::time::Instant::now() + Duration::from_millis(150);
         while tokio::time::Instant::now() < until {
-            cluster[2].propose(0).await.unwrap();
+            let _ = cluster[2].propose(0).await.unwrap();
         }
     }
 }
@@ -62,7 +62,7 @@ async fn client_reopens_expired_session() {
 async fn client_without_quorum_times_out() {
     let cluster = Cluster::<Counter>::start(3).await;
     let client = cluster[1].client();
-    client.propose(1).await.unwrap();
+    let _ = client.propose(1).await.unwrap();
     cluster.stop([2, 3]).await;
     let lost = client.propose_within(Duration::from_millis(200), 1).await.unwrap_err();
     assert!(matches!(lost, Error::Unknown { .. } | Error::Unavailable { .. }), "{lost}");

@@ -102,10 +102,10 @@ async fn refusal(cluster: &Banks, node: u64) -> String {
 async fn restart_applies_only_missing_commands() {
     let (cluster, calls) = (Banks::on(Medium::Files, 1), Calls::default());
     let member = calls.open(&cluster, 1).await;
-    deposit(&member, 1, "before the snapshot").await;
+    let _ = deposit(&member, 1, "before the snapshot").await;
     member.snapshot().await.unwrap();
     let first = deposit(&member, 5, "stored").await;
-    deposit(&member, 7, "stored too").await;
+    let _ = deposit(&member, 7, "stored too").await;
     member.shutdown().await;
     fs::copy(cluster.path(1, "bank"), cluster.path(1, "older")).unwrap();
     let member = calls.open(&cluster, 1).await;
@@ -125,7 +125,7 @@ async fn batch_is_one_transaction_and_survives_restart() {
     let (cluster, calls) = (Banks::on(Medium::Files, 1), Calls::default());
     let options = || ProposeOptions { key: Some("batch".into()), timeout: None };
     let member = calls.open(&cluster, 1).await;
-    deposit(&member, 1, "first").await;
+    let _ = deposit(&member, 1, "first").await;
     let commits = calls.count("commit");
     let first = member.propose_batch_with([(1, 10); 100], options()).await.unwrap();
     assert_eq!((first.reply.last(), calls.count("commit") - commits), (Some(&1_001), 1));
@@ -172,7 +172,7 @@ async fn wiped_member_loads_database_on_demand() {
 async fn reverted_database_or_storage_is_refused() {
     let (cluster, calls) = (Banks::on(Medium::Files, 1), Calls::default());
     let member = calls.open(&cluster, 1).await;
-    deposit(&member, 5, "first").await;
+    let _ = deposit(&member, 5, "first").await;
     member.shutdown().await;
     copy_directory(&cluster.path(1, "log"), &cluster.path(1, "older log"));
     fs::copy(cluster.path(1, "bank"), cluster.path(1, "older bank")).unwrap();
@@ -196,7 +196,7 @@ async fn backup_file_restores_into_empty_database() {
     let applied = deposit(&member, 5, "key").await;
     let file = fs::File::create(old.path(1, "backup")).unwrap();
     let (index, _) = member.backup_to(ReadOptions::default(), file).await.unwrap();
-    deposit(&member, 7, "after the backup").await;
+    let _ = deposit(&member, 7, "after the backup").await;
     member.shutdown().await;
 
     let backup = BackupFile::open(old.path(1, "backup")).unwrap();
@@ -216,7 +216,7 @@ async fn backup_file_restores_into_empty_database() {
 async fn recovery_keeps_database_and_replies() {
     let (cluster, calls) = (Banks::on(Medium::Files, 3), Calls::default());
     let members = calls.open_three(&cluster).await;
-    deposit(&members[0], 1, "before the snapshot").await;
+    let _ = deposit(&members[0], 1, "before the snapshot").await;
     members[0].snapshot().await.unwrap();
     let applied = deposit(&members[0], 5, "key").await;
     for member in &members {
@@ -237,7 +237,7 @@ async fn recovery_keeps_database_and_replies() {
 async fn verify_names_member_with_edited_database() {
     let (cluster, calls) = (Banks::on(Medium::Files, 3), Calls::default());
     let [first, second, third] = calls.open_three(&cluster).await;
-    deposit(&second, 5, "key").await;
+    let _ = deposit(&second, 5, "key").await;
     second.shutdown().await;
     let verdicts = first.verify().await.unwrap();
     assert!(!verdicts.all_match() && verdicts.differing().is_empty(), "{verdicts:?}");

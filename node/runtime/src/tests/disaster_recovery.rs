@@ -12,7 +12,7 @@ async fn restore_from_any_backup_resumes_state() {
     let cluster = Cluster::<Counter>::start_with(3, |config| config.snapshot_entries = 10).await;
     let mut files = Vec::new();
     for number in 1..=30 {
-        cluster[1].propose(1).await.unwrap();
+        let _ = cluster[1].propose(1).await.unwrap();
         if number % 10 == 0 {
             let backup = cluster[number / 10].backup(ReadOptions::default()).await.unwrap();
             files.push(backup.file().clone());

@@ -55,7 +55,7 @@ fn command(number: u64) -> (u64, Vec<u8>) {
 async fn propose(member: &Node<Numbers>, numbers: Range<u64>) {
     for number in numbers {
         let options = ProposeOptions { key: Some(format!("{number}").into()), timeout: None };
-        member.propose_with(command(number), options).await.unwrap();
+        let _ = member.propose_with(command(number), options).await.unwrap();
     }
 }
 
@@ -304,7 +304,8 @@ async fn snapshot_on_full_disk_is_retried_with_backoff() {
 
     // Constant pauses of a second would give 60 attempts. A stamp copies the state too.
     tokio::time::sleep(Duration::from_mins(1)).await;
-    let attempts = member.read(|numbers| numbers.1.load(Ordering::Relaxed)).await.unwrap();
+    let copies = member.read(|numbers| numbers.1.load(Ordering::Relaxed)).await.unwrap();
+    let attempts = copies - 1; // One copy shows `open` that the state has no `advance`.
     assert!((16..=21).contains(&attempts), "{attempts}");
 
     cluster.disk(1).set_capacity(u64::MAX);

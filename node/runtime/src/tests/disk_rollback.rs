@@ -14,7 +14,7 @@ async fn roll_back_third(cluster: &mut Cluster<Counter>) {
     cluster[3].shutdown().await;
     copy_directory(&log, &older);
     // Neither a restart nor entries written during the downtime count as a rollback.
-    cluster[1].propose(1).await.unwrap();
+    let _ = cluster[1].propose(1).await.unwrap();
     cluster.open(3).await;
     let mut last = None;
     for _ in 0..20 {
@@ -74,7 +74,7 @@ async fn newest_disk_is_accepted_after_leader_change() {
     wait_for_status(&cluster[1], |status| status.leader.is_none()).await;
     copy_directory(&cluster.path(3, "newest"), &cluster.path(3, "log"));
     cluster.open(3).await;
-    cluster[1].propose(1).await.expect("two of three are a majority");
+    let _ = cluster[1].propose(1).await.expect("two of three are a majority");
 }
 
 #[tokio::test(start_paused = true)]

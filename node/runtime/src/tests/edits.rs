@@ -53,7 +53,7 @@ const EDIT: &str = "variant 0 of `Command` was `Grant` and is now `Revoke`";
 
 async fn with_grant(members: u64) -> Cluster<first::Sum> {
     let cluster = Cluster::<first::Sum>::start(members).await;
-    cluster[1].propose(first::Command::Grant(5)).await.unwrap();
+    let _ = cluster[1].propose(first::Command::Grant(5)).await.unwrap();
     cluster
 }
 
@@ -196,7 +196,7 @@ async fn faulty_build_can_be_rolled_back_once_it_has_diverged() {
 
         let faulty = open::<with_fee::Sum>(&cluster, 2).await.unwrap();
         faulty.read(|_| ()).await.unwrap();
-        cluster[1].propose(first::Command::Grant(5)).await.unwrap();
+        let _ = cluster[1].propose(first::Command::Grant(5)).await.unwrap();
         wait_until(async || faulty.state_problem().is_some()).await;
         faulty.shutdown().await;
 
@@ -236,7 +236,7 @@ fn is_diverged(node: &Node<Scaled>, expected: bool) -> bool {
 #[tokio::test(start_paused = true)]
 async fn same_executable_reports_another_state_and_serves() {
     let cluster = Cluster::<Scaled>::start(1).await;
-    cluster[1].propose(Some(5)).await.unwrap();
+    let _ = cluster[1].propose(Some(5)).await.unwrap();
     cluster.stop([1]).await;
 
     let node = cluster.builder(1).open(Scaled { sum: 0, extra_factor: 1 }).await.unwrap();
@@ -252,7 +252,7 @@ async fn outvoted_leader_transfers_and_refuses_until_it_agrees_again() {
     odd.read(|_| ()).await.unwrap();
     cluster[1].transfer(Some(3)).await.unwrap();
 
-    cluster[1].propose(Some(5)).await.unwrap();
+    let _ = cluster[1].propose(Some(5)).await.unwrap();
     wait_until(async || is_diverged(&odd, true)).await;
     wait_until(async || odd.status_now().leader.is_some_and(|id| id != 3)).await;
     assert!(odd.read_local(|_| ()).await.is_err() && odd.propose(None).await.is_err());
@@ -262,8 +262,8 @@ async fn outvoted_leader_transfers_and_refuses_until_it_agrees_again() {
 
     let mut watch = odd.watch(|state| Some(state.sum)).unwrap();
     let (seen, _) = tokio::join!(watch.next(), async {
-        cluster[1].propose(Some(1)).await.unwrap();
-        cluster[1].propose(None).await.unwrap();
+        let _ = cluster[1].propose(Some(1)).await.unwrap();
+        let _ = cluster[1].propose(None).await.unwrap();
     });
     assert_eq!((seen, odd.state_problem()), (Some(0), None));
 }

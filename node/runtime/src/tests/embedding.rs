@@ -44,7 +44,7 @@ async fn keyed_retry_on_any_member_applies_once() {
 #[tokio::test(start_paused = true)]
 async fn leader_shutdown_loses_no_writes() {
     let cluster = Cluster::<Counter>::start(3).await;
-    cluster[1].propose(7).await.unwrap();
+    let _ = cluster[1].propose(7).await.unwrap();
     let [leader, followers @ ..] = cluster.leader_and_followers::<3>().await;
     let stopped = &cluster[leader];
     stopped.shutdown().await;
@@ -113,7 +113,7 @@ async fn empty_member_without_bootstrap_never_votes() {
 #[tokio::test(start_paused = true)]
 async fn wiped_member_cannot_bootstrap_again() {
     let mut cluster = Cluster::<Counter>::start(3).await;
-    cluster[1].propose(7).await.unwrap();
+    let _ = cluster[1].propose(7).await.unwrap();
     cluster[3].shutdown().await;
 
     // The member returns with an empty storage and a new incarnation.
@@ -133,12 +133,12 @@ async fn member_behind_compaction_gets_snapshot() {
         (it.snapshot_entries, it.segment_bytes, it.command_bytes_max) = (20, 1 << 20, 1 << 10);
     });
     cluster.open_all().await;
-    cluster[1].propose(1).await.unwrap();
+    let _ = cluster[1].propose(1).await.unwrap();
     cluster[3].shutdown().await;
     // The stopped member may have been the leader. The keys make retries safe.
     for number in 0..100 {
         let key = Some(format!("key {number}").into());
-        cluster[1].propose_with(1, ProposeOptions { key, timeout: None }).await.unwrap();
+        let _ = cluster[1].propose_with(1, ProposeOptions { key, timeout: None }).await.unwrap();
     }
     let third = cluster.open(3).await;
     wait_for_status(&third, |status| status.applied >= 101 && status.snapshot > 20).await;
@@ -148,7 +148,7 @@ async fn member_behind_compaction_gets_snapshot() {
 #[tokio::test(start_paused = true)]
 async fn full_restart_recovers_state() {
     let mut cluster = Cluster::<Counter>::on(Medium::Files, 3).started().await;
-    cluster[2].propose(41).await.unwrap();
+    let _ = cluster[2].propose(41).await.unwrap();
     cluster.stop(1..=3).await;
 
     // An existing cluster cannot be bootstrapped again.

@@ -2,8 +2,8 @@
 
 use crate::health::diagnosis::ProblemCode;
 use crate::testing::{Cluster, wait_until};
-use crate::{Node, Outbox, StateMachine, Stop};
-use holm_state::outbox::read::GapCause;
+use crate::{Node, Outbox, ReadOptions, StateMachine, Stop};
+use holm_state::outbox::read::{GapCause, keeps_pending};
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
 use tokio::sync::mpsc;
@@ -46,7 +46,7 @@ impl StateMachine for Feed {
 
 async fn publish(node: &Node<Feed>, letters: &str) {
     for letter in letters.chars() {
-        node.propose(Command::Publish(letter)).await.unwrap();
+        let _ = node.propose(Command::Publish(letter)).await.unwrap();
     }
 }
 
@@ -62,6 +62,7 @@ async fn subscription_on_lagging_member_waits() {
     publish(&cluster[leader], "abc").await;
 
     let mut events = cluster[follower].subscribe(|feed| &feed.0, 2).unwrap();
+    assert_eq!(events.next().await.unwrap().unwrap_err().cause, GapCause::Outage);
     assert!(timeout(LONG, events.next()).await.is_err());
 
     cluster.heal();
@@ -69,6 +70,28 @@ async fn subscription_on_lagging_member_waits() {
 
     cluster[follower].shutdown().await;
     assert_eq!(events.next().await, None);
+}
+
+#[tokio::test(start_paused = true)]
+async fn subscription_reports_each_long_outage_once_and_loses_nothing() {
+    let cluster = Cluster::<Feed>::start(3).await;
+    let [leader, successor, follower] = cluster.leader_and_followers().await;
+    let mut events = cluster[follower].subscribe(|feed| &feed.0, 0).unwrap();
+
+    let (transfer, next) =
+        tokio::join!(cluster[leader].transfer(Some(successor)), timeout(LONG, events.next()));
+    assert!(transfer.is_ok() && next.is_err(), "an election is no outage");
+
+    for (position, letter) in (0..).zip(["a", "b"]) {
+        cluster.isolate(follower);
+        publish(&cluster[leader], letter).await;
+        let gap = timeout(LONG, events.next()).await.unwrap().unwrap().unwrap_err();
+        assert_eq!((gap.cause, gap.resumes_after), (GapCause::Outage, position));
+        assert!(timeout(LONG, events.next()).await.is_err());
+
+        cluster.heal();
+        assert_eq!(events.next().await.unwrap().unwrap().position, position + 1);
+    }
 }
 
 #[tokio::test(start_paused = true)]
@@ -208,6 +231,75 @@ async fn persistent_failure_is_problem_until_events_are_acknowledged() {
     assert!(problem().await.unwrap().description.ends_with("(3 pending): refused"));
     assert_eq!(cluster.leader().await, leader);
 
-    cluster[follower].propose(Command::Delivered(3)).await.unwrap();
+    let _ = cluster[follower].propose(Command::Delivered(3)).await.unwrap();
     wait_until(async || problem().await.is_none()).await;
+}
+
+/// Starts a delivery whose handler never returns.
+fn deliver_to_hung_receiver(node: &Node<Feed>) {
+    tokio::spawn(node.deliver(|feed| &feed.0, Command::Delivered, |_| std::future::pending()));
+}
+
+async fn keeps_events(node: &Node<Feed>) -> bool {
+    node.read(|feed| keeps_pending(&feed.0)).await.unwrap()
+}
+
+#[tokio::test(start_paused = true)]
+async fn backlog_beyond_capacity_is_kept_and_reported() {
+    let cluster = Cluster::<Feed>::start(2).await;
+    let [leader, follower] = cluster.leader_and_followers().await;
+    deliver_to_hung_receiver(&cluster[leader]);
+    wait_until(async || keeps_events(&cluster[leader]).await).await;
+
+    let has_backlog = async || {
+        let problems = cluster[follower].diagnose().await.problems;
+        problems.iter().any(|problem| problem.code == ProblemCode::DeliveryBacklog)
+    };
+    let _ =
+        cluster[leader].propose_batch((0..10_000).map(|_| Command::Publish('a'))).await.unwrap();
+    wait_until(async || cluster[leader].report().deliveries[0].pending == 10_000).await;
+    assert!(!has_backlog().await);
+
+    publish(&cluster[leader], "b").await;
+    assert_eq!(cluster[follower].read(|feed| feed.0.pending()).await, Ok(10_001));
+    wait_until(has_backlog).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn outbox_keeps_its_ring_until_all_members_are_upgraded() {
+    let mut cluster = Cluster::<Feed>::start(3).await;
+    let [leader, _, last] = cluster.leader_and_followers().await;
+    cluster.stop([last]).await;
+    let old = cluster.builder(last).declare_protocol(4).open(Feed::default()).await.unwrap();
+    publish(&old, "a").await;
+
+    // An older member computes the same state, also while it is absent.
+    deliver_to_hung_receiver(&cluster[leader]);
+    let _ = old.propose(Command::Delivered(1)).await.unwrap();
+    old.shutdown().await;
+    sleep(LONG).await;
+    assert!(!keeps_events(&cluster[leader]).await);
+
+    cluster.open(last).await;
+    sleep(LONG).await;
+    assert!(keeps_events(&cluster[leader]).await);
+}
+
+#[tokio::test(start_paused = true)]
+async fn positions_jump_after_restore_without_on_new_epoch() {
+    let last_position = async |node: &Node<Feed>| node.read(|feed| feed.0.last_position()).await;
+    let lost = Cluster::<Feed>::start(1).await;
+    publish(&lost[1], "a").await;
+    let backup = lost[1].backup(ReadOptions::default()).await.unwrap();
+    publish(&lost[1], "b").await;
+
+    let cluster = Cluster::<Feed>::new(1);
+    cluster.restore(&backup).await.unwrap();
+    let mut cluster = cluster.started().await;
+
+    // The first push comes after the restore's own snapshot is gone.
+    cluster[1].snapshot().await.unwrap();
+    let node = cluster.restart(1).await;
+    publish(&node, "c").await;
+    assert!(last_position(&node).await.unwrap() > last_position(&lost[1]).await.unwrap());
 }

@@ -2,7 +2,7 @@
 //! a wall clock and without further commands.
 
 use crate::testing::{Cluster, Medium, wait_for_status, wait_until};
-use crate::{Index, Node, Position, StateMachine};
+use crate::{Index, Node, OpenError, Position, StateMachine, StateProblem};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -72,7 +72,7 @@ async fn idle_members_expire_at_same_entry() {
 #[tokio::test(start_paused = true)]
 async fn idle_cluster_without_expiry_appends_nothing() {
     let node = Cluster::<Logins>::start(1).await.take(1);
-    node.propose(("ada".into(), Duration::from_millis(300))).await.unwrap();
+    let _ = node.propose(("ada".into(), Duration::from_millis(300))).await.unwrap();
     until_empty(&node).await;
     let applied = async || node.read_local(|_| ()).await.unwrap().index;
 
@@ -116,7 +116,7 @@ async fn ttl_accumulates_across_idle_restarts() {
     for (term, logins) in [(1, 1), (2, 1), (3, 0)] {
         let node = cluster.open(1).await;
         if term == 1 {
-            node.propose(("ada".into(), Duration::from_secs(59))).await.unwrap();
+            let _ = node.propose(("ada".into(), Duration::from_secs(59))).await.unwrap();
         }
         let before = node.read(|state| state.now).await.unwrap();
         cluster.advance_clocks(Duration::from_secs(20));
@@ -140,7 +140,7 @@ async fn failover_keeps_idle_time_but_not_the_outage() {
 
     // By now the leader's clock entries are a minute apart.
     wait(60).await;
-    cluster[leader].propose(("ada".into(), Duration::from_secs(50))).await.unwrap();
+    let _ = cluster[leader].propose(("ada".into(), Duration::from_secs(50))).await.unwrap();
     wait(40).await;
 
     cluster.kill(leader);
@@ -160,7 +160,7 @@ async fn clean_stop_loses_no_log_time() {
     const IDLE: Duration = Duration::from_secs(30);
 
     let mut cluster = Cluster::<Logins>::start(3).await;
-    cluster[1].propose(("ada".into(), 100 * IDLE)).await.unwrap();
+    let _ = cluster[1].propose(("ada".into(), 100 * IDLE)).await.unwrap();
 
     // The leader stops first, second, last, and together with its followers.
     for position in [Some(0), Some(1), Some(2), None] {
@@ -186,4 +186,80 @@ async fn clean_stop_loses_no_log_time() {
         assert!(after >= before + IDLE, "{position:?}: only {:?} have passed", after - before);
         cluster.open(leader).await;
     }
+}
+
+/// Expires nothing, and always reports the time of the latest entry as due.
+#[derive(Clone, Default, Serialize, Deserialize)]
+struct Stuck(Option<Duration>);
+
+impl StateMachine for Stuck {
+    /// Whether something is due.
+    type Command = bool;
+    type Reply = ();
+    type Snapshot = Self;
+
+    fn apply(&mut self, is_due: bool) {
+        self.0 = is_due.then_some(Duration::ZERO);
+    }
+
+    fn advance(&mut self, to: Position) {
+        self.0 = self.0.and(Some(to.time));
+    }
+
+    fn due(&self) -> Option<Duration> {
+        self.0
+    }
+
+    fn snapshot(&self) -> Self {
+        self.clone()
+    }
+
+    fn restore(snapshot: Self) -> Self {
+        snapshot
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn item_that_stays_due_is_reported_and_costs_few_entries() {
+    let node = Cluster::<Stuck>::start(1).await.take(1);
+    let first = node.propose(true).await.unwrap().index;
+
+    tokio::time::sleep(Duration::from_mins(10)).await;
+    let entries = node.status_now().last - first.0;
+    assert!((10..40).contains(&entries), "{entries} entries");
+    assert_eq!(node.state_problem(), Some(StateProblem::Overdue));
+
+    let _ = node.propose(false).await.unwrap();
+    wait_until(async || node.state_problem().is_none()).await;
+}
+
+/// Forwards `advance` to its part, but not `due`.
+#[derive(Default)]
+struct WithoutDue(Stuck);
+
+impl StateMachine for WithoutDue {
+    type Command = ();
+    type Reply = ();
+    type Snapshot = Stuck;
+
+    fn apply(&mut self, (): ()) {}
+
+    fn advance(&mut self, to: Position) {
+        self.0.advance(to);
+    }
+
+    fn snapshot(&self) -> Stuck {
+        self.0.clone()
+    }
+
+    fn restore(snapshot: Stuck) -> Self {
+        Self(snapshot)
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn advance_without_due_is_refused() {
+    let builder = Cluster::<Stuck>::new(1).builder(1);
+    let error = builder.open(WithoutDue::default()).await.err().unwrap();
+    assert!(matches!(&error, OpenError::State(why) if why.contains("but not `due`")), "{error}");
 }

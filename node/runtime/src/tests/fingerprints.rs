@@ -48,32 +48,33 @@ async fn write_in_every_way(node: &Node<Store>) {
     let leadership = node.lead().await.unwrap();
 
     let add = || Command::Add { name: "n".into(), by: 1 };
-    node.propose_with(add(), key("command")).await.unwrap();
-    node.propose_fenced(fence(), add(), key("fenced command")).await.unwrap();
-    node.propose_batch_with([add(), add()], key("batch")).await.unwrap();
-    leadership.propose_with(add(), key("leader's command")).await.unwrap();
-    leadership.propose_batch_with([add(), add()], key("leader's batch")).await.unwrap();
+    let _ = node.propose_with(add(), key("command")).await.unwrap();
+    let _ = node.propose_fenced(fence(), add(), key("fenced command")).await.unwrap();
+    let _ = node.propose_batch_with([add(), add()], key("batch")).await.unwrap();
+    let _ = leadership.propose_with(add(), key("leader's command")).await.unwrap();
+    let _ = leadership.propose_batch_with([add(), add()], key("leader's batch")).await.unwrap();
 
     // A large command is hashed on another thread.
     let put = Command::Put { key: "k".into(), value: vec![0; 64 << 10].into(), expect: None };
-    node.propose_with(put, key("large command")).await.unwrap();
+    let _ = node.propose_with(put, key("large command")).await.unwrap();
 
     // The first change also upgrades the store, and the second does not.
     let change = Change { delete: ["k".into()].into(), ..Change::default() };
-    node.change_keys(&change, key("first change")).await.unwrap();
-    node.change_keys(&change, key("change")).await.unwrap();
-    node.transact(&change.into(), Some(fence()), key("fenced change")).await.unwrap();
+    let _ = node.change_keys(&change, key("first change")).await.unwrap();
+    let _ = node.change_keys(&change, key("change")).await.unwrap();
+    let _ = node.transact(&change.into(), Some(fence()), key("fenced change")).await.unwrap();
 
-    node.transact(&Transaction::delete_prefix("p"), None, key("transaction")).await.unwrap();
-    node.renew_key(&Renewal::new("k", 5), Some(fence()), key("renewal")).await.unwrap();
-    node.delete_counter("n", None, key("counter")).await.unwrap();
-    node.delete_counters("n", None, key("counters")).await.unwrap();
+    let _ =
+        node.transact(&Transaction::delete_prefix("p"), None, key("transaction")).await.unwrap();
+    let _ = node.renew_key(&Renewal::new("k", 5), Some(fence()), key("renewal")).await.unwrap();
+    let _ = node.delete_counter("n", None, key("counter")).await.unwrap();
+    let _ = node.delete_counters("n", None, key("counters")).await.unwrap();
 
     let remove = Step::Remove { name: "other".into(), force: false };
-    node.courier(&remove, None, key("courier's step")).await.unwrap();
+    let _ = node.courier(&remove, None, key("courier's step")).await.unwrap();
     let request = Request::Write(<_>::default());
     let request = Step::Request { name: "other".into(), epoch: 7, request };
-    node.courier(&request, None, key("courier's request")).await.unwrap();
+    let _ = node.courier(&request, None, key("courier's request")).await.unwrap();
     claim.release().await.unwrap();
 }
 
@@ -114,7 +115,7 @@ async fn supplied_fingerprints_match_golden_bytes() {
     assert_stored(&node, &steps, "01ee439f1b07abca4a158eb8a18facf9");
 
     let delete = Command::Delete { key: "k".into(), expect: None };
-    node.with_fingerprint("").propose_with(delete, key("empty")).await.unwrap();
+    let _ = node.with_fingerprint("").propose_with(delete, key("empty")).await.unwrap();
     assert_stored(&node, &["empty"], "0a0021a4bdaeb7a2ab15e8cbae20ee13");
 }
 
@@ -135,9 +136,9 @@ async fn fingerprints_of_hash_sets_match_golden_bytes() {
     let fence = node.claim("claim", CLAIM_DURATION).await.unwrap().fence().clone();
 
     let set = || HashSet::from([1, 2, 3]);
-    node.propose_with(set(), key("command")).await.unwrap();
-    node.propose_fenced(fence, set(), key("fenced command")).await.unwrap();
-    node.propose_batch_with([set()], key("batch")).await.unwrap();
+    let _ = node.propose_with(set(), key("command")).await.unwrap();
+    let _ = node.propose_fenced(fence, set(), key("fenced command")).await.unwrap();
+    let _ = node.propose_batch_with([set()], key("batch")).await.unwrap();
 
     assert_stored(&node, &["command", "fenced command"], "991e1dad154ee53754df736ee35c7260");
     assert_stored(&node, &["batch"], "244b5fc3dc31b404401932136fb03193");

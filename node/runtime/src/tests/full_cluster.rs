@@ -41,7 +41,7 @@ async fn read_behind_full_disk_names_the_disk() {
     let [leader, full, _] = cluster.leader_and_followers().await;
     cluster.disk(full).set_capacity(0);
     while cluster[full].status_now().disk.state != crate::DiskState::Full {
-        cluster[leader].propose(Command::Add { name: "sum".into(), by: 1 }).await.unwrap();
+        let _ = cluster[leader].propose(Command::Add { name: "sum".into(), by: 1 }).await.unwrap();
     }
 
     assert_eq!(cluster[full].read(|_| ()).await, Err(crate::Error::DiskFull));

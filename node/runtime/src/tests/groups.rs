@@ -11,7 +11,7 @@ use tokio::time::Instant;
 #[tokio::test(start_paused = true)]
 async fn each_proposal_has_its_own_index_and_outcome() {
     let cluster = Cluster::<Counter>::start(3).await;
-    cluster[1].propose_with(0, ProposeOptions::with_key("used")).await.unwrap();
+    let _ = cluster[1].propose_with(0, ProposeOptions::with_key("used")).await.unwrap();
 
     for id in 1..=3 {
         let node = &cluster[id];
@@ -27,7 +27,7 @@ async fn each_proposal_has_its_own_index_and_outcome() {
 #[tokio::test(start_paused = true)]
 async fn group_outlives_the_caller_that_opened_it() {
     let cluster = Cluster::<Counter>::start(3).await;
-    cluster[1].propose(7).await.unwrap();
+    let _ = cluster[1].propose(7).await.unwrap();
 
     let has_run = Arc::new(AtomicBool::new(false));
     let flag = Arc::clone(&has_run);
@@ -78,7 +78,7 @@ impl crate::StateMachine for Blocking {
 #[tokio::test]
 async fn result_does_not_wait_for_the_rest_of_its_group() {
     let cluster = Cluster::<Blocking>::start(1).await;
-    cluster[1].propose(7).await.unwrap();
+    let _ = cluster[1].propose(7).await.unwrap();
 
     // The second closure blocks the applier until the first caller has its result.
     let (sender, receiver) = mpsc::channel();
@@ -91,7 +91,7 @@ async fn result_does_not_wait_for_the_rest_of_its_group() {
 #[tokio::test]
 async fn rest_of_a_slow_group_leaves_the_runtime() {
     let cluster = Cluster::<Counter>::start(1).await;
-    cluster[1].propose(7).await.unwrap();
+    let _ = cluster[1].propose(7).await.unwrap();
 
     let slow = cluster[1].read_local(|_| std::thread::sleep(Duration::from_millis(5)));
     let next = cluster[1].read_local(|_| std::thread::current().id());

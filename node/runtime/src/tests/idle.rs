@@ -41,7 +41,7 @@ async fn follower_without_callers_learns_of_commit_late() {
     let [leader, follower, _] = cluster.leader_and_followers().await;
     let commit = |id: u64| cluster[id].status().borrow().commit;
 
-    cluster[leader].propose(1).await.unwrap();
+    let _ = cluster[leader].propose(1).await.unwrap();
     sleep(HALF_DELAY).await;
     assert_eq!(commit(follower) + 1, commit(leader));
 
@@ -56,7 +56,7 @@ async fn waiting_watch_gets_commit_at_once() {
     let mut watch = cluster[follower].watch(|sum: &Counter| (sum.0 > 0).then_some(sum.0)).unwrap();
     assert!(timeout(SETTLING_TIME, watch.next()).await.is_err());
 
-    cluster[leader].propose(1).await.unwrap();
+    let _ = cluster[leader].propose(1).await.unwrap();
     assert_eq!(timeout(HALF_DELAY, watch.next()).await, Ok(Some(1)));
 }
 

@@ -117,7 +117,7 @@ async fn replay_without_record_begins_at_a_snapshot_or_is_refused() {
     // A start adds the record.
     let node = cluster.open(1).await;
     for _ in 0..8 {
-        node.propose(1).await.unwrap();
+        let _ = node.propose(1).await.unwrap();
     }
     let snapshot = Index(wait_for_status(&node, |status| status.snapshot > 0).await.snapshot);
     cluster.stop([1]).await;
@@ -131,7 +131,7 @@ async fn replay_without_record_begins_at_a_snapshot_or_is_refused() {
 #[tokio::test(start_paused = true)]
 async fn undecodable_copy_is_refused_and_kept() {
     let cluster = Cluster::<Counter>::start(1).await;
-    cluster[1].propose(1).await.unwrap();
+    let _ = cluster[1].propose(1).await.unwrap();
     cluster.stop([1]).await;
 
     let storage = Storage::of(&cluster, 1);
@@ -149,7 +149,7 @@ async fn member_with_recorded_hash_needs_no_space_to_follow() {
     let mut cluster = Cluster::<Counter>::start(3).await;
     let [leader, follower, _] = cluster.leader_and_followers().await;
     cluster.stop([follower]).await;
-    cluster[leader].propose(1).await.unwrap();
+    let _ = cluster[leader].propose(1).await.unwrap();
 
     let storage = Storage::of(&cluster, follower);
     storage.remove_copy();

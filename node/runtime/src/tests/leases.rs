@@ -24,7 +24,7 @@ async fn lease_ends_with_shortest_voter_timeout() {
     let leader = Node::open_with(config, env, Counter(0)).await.unwrap();
     cluster.open(2).await;
     cluster.open(3).await;
-    leader.propose(7).await.unwrap();
+    let _ = leader.propose(7).await.unwrap();
     leader.transfer(Some(1)).await.unwrap();
     leader.read(|_| ()).await.unwrap();
     // Without a quorum, only the lease can serve a read.

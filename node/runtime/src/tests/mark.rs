@@ -34,7 +34,7 @@ async fn start(members: u64) -> Cluster<Counter> {
     let cluster = from_directory(Cluster::new(members).encrypted());
     write_marks(&cluster, 1..=members);
     let cluster = cluster.started().await;
-    cluster[1].propose(7).await.unwrap();
+    let _ = cluster[1].propose(7).await.unwrap();
     cluster
 }
 

@@ -62,7 +62,7 @@ async fn added_learner_is_promoted_after_catch_up() {
     assert!(index.0 > before.index);
     let all = wait_for_members(&cluster[4], |it| roles(it) == voters(&[1, 2, 3, 4])).await;
     assert_eq!(all.members[3].incarnation, incarnation);
-    cluster[4].propose(5).await.unwrap();
+    let _ = cluster[4].propose(5).await.unwrap();
     assert_eq!(cluster[4].read(|counter| counter.0).await.unwrap(), 5);
 }
 
@@ -109,7 +109,7 @@ async fn replace_updates_voter_settings() {
     let after = &membership.members[2];
     assert_eq!((after.incarnation, after.standing), (before.incarnation, MemberRole::Voter));
     assert_eq!(after.address, moved.address);
-    cluster[3].propose(1).await.unwrap();
+    let _ = cluster[3].propose(1).await.unwrap();
 
     let nothing = Refusal::Nothing { node: 3, standing: MemberRole::Voter };
     assert_eq!(refused(&cluster[1], Change::Replace { new: new.clone() }).await, nothing);
@@ -130,7 +130,7 @@ async fn removed_leader_stops_after_commit() {
     let stop = cluster[leader].stopped().await;
     assert!(matches!(stop, Stop::Removed(_)), "{stop:?}");
     let other = 1 + leader % 3;
-    cluster[other].propose(3).await.unwrap();
+    let _ = cluster[other].propose(3).await.unwrap();
     let remaining = cluster[other].members().await.unwrap();
     assert_eq!(remaining.members.len(), 2);
     assert_ne!(remaining.leader, Some(leader));
@@ -150,7 +150,7 @@ async fn wiped_member_is_readmitted_and_promoted() {
         membership.members.iter().any(|member| member.reached == "in another incarnation")
     };
     wait_for_members(&cluster[leader], connected).await;
-    cluster[leader].propose(7).await.unwrap();
+    let _ = cluster[leader].propose(7).await.unwrap();
     cluster[leader].change_members(Change::Readmit { node: wiped }, None).await.unwrap();
     let membership = wait_for_members(&cluster[wiped], |it| roles(it) == voters(&[1, 2, 3])).await;
     let incarnation_of =
@@ -235,7 +235,7 @@ async fn transfer_to_stopped_member_is_aborted() {
     let result = tokio::time::timeout(TIMEOUT / 2, node.transfer(Some(down))).await;
     let refusal = MembershipError::Refused(Refusal::NotTakenOver { to: down });
     assert_eq!(result.expect("the transfer is aborted"), Err(refusal));
-    cluster[leader].propose(1).await.unwrap();
+    let _ = cluster[leader].propose(1).await.unwrap();
     assert_eq!(cluster.leader().await, leader);
 }
 
@@ -247,7 +247,7 @@ async fn restarted_memory_member_is_readmitted() {
     let slot = usize::try_from(restarted).unwrap() - 1;
     let before = cluster[leader].members().await.unwrap();
     assert_eq!(before.members[slot].storage, StorageKind::Memory);
-    cluster[leader].propose(3).await.unwrap();
+    let _ = cluster[leader].propose(3).await.unwrap();
     cluster[restarted].shutdown().await;
     let new = cluster.open_new(restarted, Medium::Memory).await;
     let back = |membership: &Members| {
@@ -293,7 +293,7 @@ async fn memory_majority_is_refused_unless_allowed() {
 #[tokio::test(start_paused = true)]
 async fn ticket_admits_one_member_once() {
     let mut cluster = Cluster::<Counter>::start(3).await;
-    cluster[2].propose(4).await.unwrap();
+    let _ = cluster[2].propose(4).await.unwrap();
     let ticket = cluster[2].invite(None, Duration::from_secs(600)).await.unwrap();
     assert_eq!((ticket.cluster.as_str(), ticket.node), ("local", 4));
     let member = cluster.add_machine(4, Medium::Simulated).clone();
@@ -378,7 +378,7 @@ async fn mismatched_or_expired_ticket_is_refused() {
     let tickets = cluster[2].tickets("holm: join");
     while tickets.count_valid().await.unwrap() > 0 {
         // Log time advances with each write.
-        cluster[1].propose(1).await.unwrap();
+        let _ = cluster[1].propose(1).await.unwrap();
     }
     let why = try_join(&cluster, 6, &ticket).await.unwrap_err();
     assert!(why.starts_with("the ticket has expired"), "{why}");

@@ -14,7 +14,7 @@ async fn metrics_cover_driver_disk_and_links() {
     let adjust = |it: &mut Config| (it.snapshot_entries, it.request_timeout) = (5, TIMEOUT);
     let cluster = Cluster::<Counter>::on(Medium::Files, 3).configure(adjust).started().await;
     for _ in 0..20 {
-        cluster[1].propose(1).await.unwrap();
+        let _ = cluster[1].propose(1).await.unwrap();
     }
     let mut status = cluster[1].status();
     let pinged = |status: &crate::Status| {
@@ -41,7 +41,7 @@ async fn metrics_cover_driver_disk_and_links() {
 #[tokio::test(start_paused = true)]
 async fn proposal_without_quorum_counts_as_failed() {
     let cluster = Cluster::<Counter>::start(3).await;
-    cluster[1].propose(1).await.unwrap();
+    let _ = cluster[1].propose(1).await.unwrap();
     cluster.stop([2, 3]).await;
     let options = ProposeOptions { timeout: Some(Duration::from_millis(300)), key: None };
     let proposing = cluster[1].propose_with(1, options);

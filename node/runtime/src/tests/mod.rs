@@ -36,6 +36,7 @@ mod mark;
 mod membership;
 mod metrics;
 mod new_epoch;
+mod new_fields;
 mod poison_entry;
 mod quorum;
 mod refusals;

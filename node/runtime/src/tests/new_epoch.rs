@@ -68,7 +68,7 @@ async fn staged_restore_includes_members_without_the_backup() {
 async fn restore_never_repeats_numbers() {
     let cluster = Cluster::<Store>::start(3).await;
     assert_eq!(cluster[1].epoch().await, Ok(0));
-    cluster[1].propose(put("kept", None)).await.unwrap();
+    let _ = cluster[1].propose(put("kept", None)).await.unwrap();
     let mut backups = vec![cluster[1].backup(ReadOptions::default()).await.unwrap()];
     next_numbers(&cluster[1]).await;
     let mut issued = next_numbers(&cluster[1]).await;
@@ -125,12 +125,12 @@ async fn recovery_survives_power_loss_at_any_point() {
     .await;
     for number in 1..=25 {
         let (key, value) = (format!("key {number}"), vec![7; 4_000].into());
-        cluster[1].propose(Command::Put { key, value, expect: None }).await.unwrap();
+        let _ = cluster[1].propose(Command::Put { key, value, expect: None }).await.unwrap();
     }
     cluster[1].shutdown().await;
     // The survivor never receives these writes.
     let client = cluster[2].client();
-    client.propose(put("changed", None)).await.unwrap();
+    let _ = client.propose(put("changed", None)).await.unwrap();
     let lost = next_numbers(&cluster[2]).await;
     cluster.stop(1..=3).await;
     let original = cluster.disk(1).clone();
@@ -156,7 +156,7 @@ async fn recovery_survives_power_loss_at_any_point() {
 async fn interrupted_recovery_keeps_configuration_after_corrupt_entry() {
     let mut cluster = Cluster::<Store>::start(3).await;
     cluster[1].change_members(crate::members::Change::Remove { node: 3 }, None).await.unwrap();
-    cluster[1].client().propose(put("key", None)).await.unwrap();
+    let _ = cluster[1].client().propose(put("key", None)).await.unwrap();
     cluster.stop(1..=3).await;
     let original = cluster.disk(1).clone();
     let files = original.attach();

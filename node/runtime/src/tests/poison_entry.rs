@@ -95,7 +95,7 @@ async fn open_new_build(cluster: &Cluster<Sum<1>>, id: u64) -> Node<Sum<2>> {
 #[tokio::test(start_paused = true)]
 async fn fixed_build_resumes_after_poison_entry() {
     let mut cluster = Cluster::<Sum<1>>::start(3).await;
-    cluster[1].propose(First::Add(6)).await.unwrap();
+    let _ = cluster[1].propose(First::Add(6)).await.unwrap();
     let caller = cluster[1].clone();
     let fatal = tokio::task::spawn(async move { caller.propose(First::DivideBy(0)).await });
     assert!(matches!(first_to_stop(&cluster).await, Stop::Fault(_)));
@@ -121,9 +121,9 @@ async fn fixed_build_resumes_after_poison_entry() {
 async fn new_build_can_skip_undecodable_entry() {
     let cluster = Cluster::<Sum<1>>::start(1).await;
     let node = &cluster[1];
-    node.propose(First::Add(6)).await.unwrap();
-    node.propose(First::Old("gone".into())).await.unwrap();
-    node.propose(First::Add(1)).await.unwrap();
+    let _ = node.propose(First::Add(6)).await.unwrap();
+    let _ = node.propose(First::Old("gone".into())).await.unwrap();
+    let _ = node.propose(First::Add(1)).await.unwrap();
     node.shutdown().await;
     let node = open_new_build(&cluster, 1).await;
     assert_eq!(node.propose(Second::Add(1)).await.unwrap().reply, Some(8));

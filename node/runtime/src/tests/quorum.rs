@@ -12,7 +12,7 @@ async fn read_local(node: &Node<Counter>) -> i64 {
 async fn lost_quorum_is_reported_and_recovers() {
     let mut cluster = Cluster::<Counter>::start(3).await;
     let [leader, first, second] = cluster.leader_and_followers().await;
-    cluster[leader].propose(1).await.unwrap();
+    let _ = cluster[leader].propose(1).await.unwrap();
     cluster.kill(first);
     cluster.kill(second);
     let write = cluster[leader].propose(10).await;
@@ -23,7 +23,7 @@ async fn lost_quorum_is_reported_and_recovers() {
 
     // The former leader has the longer log, so its write commits after all.
     cluster.restart(first).await;
-    cluster[leader].propose(100).await.unwrap();
+    let _ = cluster[leader].propose(100).await.unwrap();
     assert_eq!(cluster[first].read(|counter| counter.0).await, Ok(111));
 }
 
@@ -31,7 +31,7 @@ async fn lost_quorum_is_reported_and_recovers() {
 async fn last_member_keeps_applied_state() {
     let mut cluster = Cluster::<Counter>::start(3).await;
     for _ in 0..20 {
-        cluster[3].propose(1).await.unwrap();
+        let _ = cluster[3].propose(1).await.unwrap();
     }
     // The commit index is saved within a tick.
     tokio::time::sleep(cluster.config(3).tick + Duration::from_millis(1)).await;

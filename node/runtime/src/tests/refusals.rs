@@ -13,7 +13,7 @@ const BYTES_PER_MINUTE_MAX: u64 = 8_000;
 /// Restarts member 3 with a `mistake`, and checks its traffic after two minutes.
 async fn run_refused(mistake: fn(&mut Config)) -> (Cluster<Counter>, Node<Counter>) {
     let cluster = Cluster::<Counter>::new(3).encrypted().started().await;
-    cluster[3].propose(1).await.unwrap();
+    let _ = cluster[3].propose(1).await.unwrap();
     cluster[3].shutdown().await;
     let refused = cluster.builder(3).configure(mistake).open(Counter::default()).await.unwrap();
 

@@ -32,7 +32,7 @@ async fn corrupt_entries_are_repaired_from_peers() {
     let word = |number: u64| format!("word-{number:03}");
     let put = |number| Command::Put { key: word(number), value: "".into(), expect: None };
     for number in 1..=60 {
-        cluster[3].propose(put(number)).await.unwrap();
+        let _ = cluster[3].propose(put(number)).await.unwrap();
     }
     cluster.stop(1..=3).await;
     for number in [30, 31, 45] {
@@ -43,7 +43,7 @@ async fn corrupt_entries_are_repaired_from_peers() {
     // the repair.
     (1..=2).for_each(|id| cluster.member(id).address = Some(format!("moved-{id}.test:7600")));
     cluster.open_all().await;
-    cluster[1].propose(put(61)).await.unwrap();
+    let _ = cluster[1].propose(put(61)).await.unwrap();
     for number in 1..=61 {
         let revision = cluster[3].read(move |store| Some(store.get(&word(number))?.revision));
         assert_eq!(revision.await, Ok(Some(number)));

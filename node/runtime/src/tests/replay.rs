@@ -39,7 +39,7 @@ fn files(path: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
 }
 
 #[tokio::test(start_paused = true)]
-async fn replay_shows_each_command_and_stops_after_its_entry() {
+async fn replay_shows_each_command_and_stops_within_an_entry() {
     let cluster = start(1).await;
     let keyed = || ProposeOptions { key: Some("key".into()), timeout: None };
     let first = cluster[1].propose_with(1, keyed()).await.unwrap().index;
@@ -51,14 +51,14 @@ async fn replay_shows_each_command_and_stops_after_its_entry() {
 
     let mut steps = Vec::new();
     let end = replay(&path, Counter(0), None, |step| {
-        steps.push((step.index, step.command, *step.reply, step.state.0));
+        steps.push((step.index, step.offset, step.command, *step.reply, step.state.0));
         Continue(())
     });
     let expected = [
-        (first, 1, 1, 1),
-        (batch, 10, 11, 11),
-        (batch, 100, 111, 111),
-        (last, 1_000, 1_111, 1_111),
+        (first, 0, 1, 1, 1),
+        (batch, 0, 10, 11, 11),
+        (batch, 1, 100, 111, 111),
+        (last, 0, 1_000, 1_111, 1_111),
     ];
     assert_eq!((steps, end.unwrap().index()), (expected.to_vec(), last));
 
@@ -67,7 +67,9 @@ async fn replay_shows_each_command_and_stops_after_its_entry() {
         if step.command == 10 { Break(()) } else { Continue(()) }
     });
     let stopped = stopped.unwrap();
-    assert_eq!((stopped.index(), stopped.state().0), (batch, 111));
+    assert_eq!((stopped.index(), stopped.state().0), (batch, 11));
+    let copy = Replay::of_backup(&stopped.backup().unwrap(), Counter(0)).unwrap();
+    assert_eq!(copy.state().0, 11);
     assert!(files(&path) == before, "a replay writes nothing");
 }
 
@@ -126,7 +128,7 @@ async fn replay_upgrades_and_uses_stored_initial_state() {
 async fn index_outside_history_is_refused_with_range() {
     let cluster = start(1).await;
     let old = cluster[1].propose(1).await.unwrap().index;
-    cluster[1].propose(1).await.unwrap();
+    let _ = cluster[1].propose(1).await.unwrap();
     cluster[1].snapshot().await.unwrap();
     let last = cluster[1].propose(1).await.unwrap().index;
     let path = directory(&cluster, last).await;
@@ -149,7 +151,7 @@ async fn compaction_during_replay_is_reported() {
     let cluster = cluster.started().await;
     let fill_segments = async || {
         for _ in 0..20 {
-            cluster[1].propose_batch([1; 1_000]).await.unwrap();
+            let _ = cluster[1].propose_batch([1; 1_000]).await.unwrap();
         }
         cluster[1].propose(0).await.unwrap().index
     };
@@ -167,7 +169,7 @@ async fn compaction_during_replay_is_reported() {
 #[tokio::test(start_paused = true)]
 async fn witness_other_program_and_corruption_are_refused() {
     let cluster = Cluster::<Counter>::on(Medium::Files, 3).with_witness(3).started().await;
-    cluster[1].propose(1).await.unwrap();
+    let _ = cluster[1].propose(1).await.unwrap();
     cluster[1].snapshot().await.unwrap();
     let index = cluster[1].propose(1).await.unwrap().index;
     let path = directory(&cluster, index).await;

@@ -2,6 +2,7 @@
 //! a request, abandoned requests and unlimited timeouts.
 
 use crate::testing::{Cluster, Counter, TIMEOUT};
+use crate::tests::expiry::Logins;
 use crate::{Consistency, Error, Index, Node, ProposeOptions, ReadOptions, Stop};
 use std::time::Duration;
 use tokio::runtime::Builder;
@@ -47,10 +48,10 @@ async fn watch_panic_reaches_caller_only() {
         let mut watch = node.watch(look).unwrap();
         let caller = tokio::spawn(async move { watch.next().await });
         node.read(|_| ()).await.unwrap();
-        node.propose(command).await.unwrap();
+        let _ = node.propose(command).await.unwrap();
         assert_eq!(payload(caller.await.unwrap_err()), Payload(1));
     }
-    node.propose(1).await.unwrap();
+    let _ = node.propose(1).await.unwrap();
     assert_eq!(healthy.next().await, Some(2));
 }
 
@@ -63,7 +64,7 @@ fn dropped_runtime_reports_stop() {
             let runtime = builder.enable_all().build().unwrap();
             let node = runtime.block_on(single_member());
             for _ in 0..commands {
-                runtime.block_on(node.propose(1)).unwrap();
+                let _ = runtime.block_on(node.propose(1)).unwrap();
             }
             drop(runtime);
             let status = node.status_now();
@@ -89,7 +90,7 @@ async fn abandon(node: &Node<Counter>) {
 #[tokio::test(start_paused = true)]
 async fn abandoned_requests_free_their_slots() {
     let cluster = Cluster::<Counter>::start_with(3, |config| config.waiting_requests_max = 5).await;
-    cluster[1].propose(1).await.unwrap();
+    let _ = cluster[1].propose(1).await.unwrap();
     for _ in 0..5 {
         abandon(&cluster[1]).await;
     }
@@ -118,4 +119,34 @@ async fn maximum_timeout_does_not_overflow() {
     let patient = cluster[2].with_request_timeout(Duration::MAX);
     assert_eq!(patient.read(|counter| counter.0).await.unwrap(), 1);
     assert_eq!(cluster[3].client().propose(1).await.unwrap().reply, 2);
+}
+
+#[tokio::test(start_paused = true)]
+async fn kept_status_does_not_block_the_member() {
+    let node = single_member().await;
+    let mut status = node.status();
+    let leading = status.wait_for(|status| status.leader.is_some()).await.unwrap();
+
+    let index = node.propose(1).await.unwrap().index;
+    let later = status.wait_for(|status| status.applied >= index.0).await.unwrap();
+    assert!(leading.applied < later.applied);
+}
+
+#[tokio::test(start_paused = true)]
+async fn shutdown_ends_although_the_state_machine_is_blocked() {
+    let node = Cluster::<Logins>::start(1).await.take(1);
+    let (release, released) = std::sync::mpsc::channel::<()>();
+    let (enter, entered) = tokio::sync::oneshot::channel();
+    let reader = node.clone();
+    tokio::spawn(async move { reader.read(move |_| (enter.send(()), released.recv())).await });
+    entered.await.unwrap();
+
+    // Virtual time does not pass by itself while a blocking task runs.
+    let shutdown = tokio::spawn(async move { node.shutdown().await });
+    for _ in 0..1_000 {
+        tokio::time::advance(Duration::from_millis(100)).await;
+    }
+    let has_ended = shutdown.is_finished();
+    drop(release);
+    assert!(has_ended);
 }

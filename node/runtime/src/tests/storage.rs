@@ -20,7 +20,7 @@ async fn lowest_limit_binds_every_member() {
         Cluster::new(3).with_options(move |id, it| it.store_bytes_max(limit(id))).started().await;
     wait_until(async || cluster[1].report().store.unwrap().limit_node == Some(3)).await;
     cluster[3].shutdown().await;
-    cluster[1].client().propose(put("a", 900)).await.unwrap();
+    let _ = cluster[1].client().propose(put("a", 900)).await.unwrap();
     let error = cluster[1].client().propose(put("b", 1)).await.unwrap_err();
     assert!(
         matches!(error, Error::StoreFull { bytes: 950, growth: 51, limit: 1_000, node: 3, .. }),
@@ -33,18 +33,18 @@ async fn store_above_limit_opens_and_shrinks() {
     let mut cluster = Cluster::<Store>::new(1);
     let node = cluster.open(1).await;
     for key in ["a", "b", "c"] {
-        node.propose(put(key, 1_000)).await.unwrap();
+        let _ = node.propose(put(key, 1_000)).await.unwrap();
     }
     node.shutdown().await;
 
     let node = cluster.builder(1).store_bytes_max(1_200).open(Store::default()).await.unwrap();
     // The member has not replayed its log yet, so its store looks empty.
     assert!(matches!(node.propose(put("d", 1)).await, Err(Error::StoreFull { bytes: 3_150, .. })));
-    node.propose(put("a", 999)).await.unwrap();
+    let _ = node.propose(put("a", 999)).await.unwrap();
     for key in ["b", "c"] {
-        node.propose(Command::Delete { key: key.into(), expect: None }).await.unwrap();
+        let _ = node.propose(Command::Delete { key: key.into(), expect: None }).await.unwrap();
     }
-    node.propose(put("d", 1)).await.unwrap();
+    let _ = node.propose(put("d", 1)).await.unwrap();
     let usage = node.report().store.unwrap();
     assert_eq!((usage.keys, usage.bytes), (2, 1_100));
 }
@@ -76,7 +76,7 @@ async fn long_names_exceed_first_scratch_space() {
     let name = |number: u8| format!("{number:0>60000}").repeat(17);
     let node = cluster.open(1).await;
     for number in 0..17 {
-        node.propose(Command::Add { name: name(number), by: 1 }).await.unwrap();
+        let _ = node.propose(Command::Add { name: name(number), by: 1 }).await.unwrap();
     }
     node.snapshot().await.unwrap();
     let usage = node.report().store.unwrap();
@@ -92,7 +92,8 @@ async fn large_backup_streams_one_at_a_time() {
     let (mut seed, random) = (39, holm_raft_core::split_mix);
     let value: Bytes = (0..1 << 17).flat_map(|_| random(&mut seed).to_le_bytes()).collect();
     for key in (0..5).map(|number| format!("{number}")) {
-        node.propose(Command::Put { key, value: value.clone(), expect: None }).await.unwrap();
+        let _ =
+            node.propose(Command::Put { key, value: value.clone(), expect: None }).await.unwrap();
     }
     let mut stream =
         node.handle().stream_backup(ReadOptions::default(), NAMED_VERSION).await.unwrap();

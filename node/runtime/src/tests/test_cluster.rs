@@ -28,7 +28,7 @@ async fn check_hour_of_expiry(wait: impl AsyncFn(&Cluster<Logins>, Duration)) {
     let [_, (_, expiry_time, _)] = &history[..] else { panic!("{history:?}") };
     assert_eq!((*expiry_time - login_time).as_secs(), HOUR.as_secs());
 
-    node.propose(("bob".into(), HOUR)).await.unwrap();
+    let _ = node.propose(("bob".into(), HOUR)).await.unwrap();
     sleep(SECOND).await;
     assert_eq!(node.status_now().term, term);
 }
@@ -46,8 +46,8 @@ async fn hour_of_sleep_expires_on_time() {
 #[tokio::test(start_paused = true)]
 async fn hour_of_sleep_after_kill_expires_only_due_logins() {
     let mut cluster = Cluster::start(3, Logins::default).await;
-    cluster.node(1).propose(("ada".into(), HOUR - MINUTE)).await.unwrap();
-    cluster.node(1).propose(("bob".into(), HOUR + MINUTE)).await.unwrap();
+    let _ = cluster.node(1).propose(("ada".into(), HOUR - MINUTE)).await.unwrap();
+    let _ = cluster.node(1).propose(("bob".into(), HOUR + MINUTE)).await.unwrap();
 
     cluster.kill(cluster.leader().await);
     sleep(HOUR).await;
@@ -79,7 +79,7 @@ async fn advance_fires_timers_and_keeps_renewed_claim() {
 async fn kill_stops_clones_and_keeps_acknowledged_commands() {
     let mut cluster = Cluster::start(3, || Counter(10)).await;
     let node = cluster.node(cluster.leader().await);
-    node.propose(1).await.unwrap();
+    let _ = node.propose(1).await.unwrap();
 
     for id in 1..=3 {
         cluster.kill(id);
@@ -100,13 +100,13 @@ async fn idle_cluster_reacts_to_cuts_and_heals() {
     // The third member relays.
     cluster.cut(old_leader, follower.id());
     sleep(10 * MINUTE).await;
-    follower.propose(1).await.unwrap();
+    let _ = follower.propose(1).await.unwrap();
 
     sleep(10 * MINUTE).await;
     cluster.isolate(old_leader);
     sleep(2 * SECOND).await;
     assert!(follower.status_now().leader.is_some_and(|leader| leader != old_leader));
-    follower.propose(1).await.unwrap();
+    let _ = follower.propose(1).await.unwrap();
 
     sleep(10 * MINUTE).await;
     cluster.heal();
@@ -124,7 +124,7 @@ async fn killed_member_reopens_its_database() {
             Bank::open(&path, None, Arc::new(|_| Ok(()))).unwrap()
         })
         .await;
-    cluster.node(2).propose((1, 5)).await.unwrap();
+    let _ = cluster.node(2).propose((1, 5)).await.unwrap();
 
     cluster.kill(2);
     let node = cluster.restart(2).await;
@@ -207,18 +207,18 @@ impl crate::StateMachine for Dice {
 #[should_panic(expected = "the state of member 2 after entry 3 differs")]
 async fn random_apply_is_noticed() {
     let mut cluster = Cluster::start(1, || Dice(0)).await;
-    cluster.node(1).propose(()).await.unwrap();
+    let _ = cluster.node(1).propose(()).await.unwrap();
     cluster.add_member().await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn expected_divergence_does_not_panic() {
     let verified = Cluster::start(2, || Dice(0)).await;
-    verified.node(1).propose(()).await.unwrap();
+    let _ = verified.node(1).propose(()).await.unwrap();
     assert_eq!(verified.node(1).verify().await.unwrap().differing(), [1, 2]);
 
     let allowed = Cluster::builder(2).allow_divergence().start(|_, _| Dice(0)).await;
-    allowed.node(1).propose(()).await.unwrap();
+    let _ = allowed.node(1).propose(()).await.unwrap();
     assert_ne!(allowed.node(1).read(|it| it.0).await, allowed.node(2).read(|it| it.0).await);
 }
 
@@ -255,9 +255,9 @@ async fn set_limits(soft: u8, hard: u8) {
     let cluster = Cluster::start(1, Limits::default).await;
     assert!(cluster.node(1).verify().await.unwrap().all_match());
     for _ in 0..4 {
-        cluster.node(1).propose((0, 0)).await.unwrap();
+        let _ = cluster.node(1).propose((0, 0)).await.unwrap();
     }
-    cluster.node(1).propose((soft, hard)).await.unwrap();
+    let _ = cluster.node(1).propose((soft, hard)).await.unwrap();
 }
 
 #[tokio::test(start_paused = true)]

@@ -15,6 +15,7 @@ async fn ticket_is_consumed_once_across_members() {
     assert_eq!(cluster[3].tickets("login").count_valid().await, Ok(1));
     let refused = Err(TicketError::Refused);
     assert_eq!(cluster[2].tickets("mail").consume(&text, b"x").await, refused, "another purpose");
+    assert_eq!(cluster[2].tickets("login").consume(&text, b"").await, Err(TicketError::NoConsumer));
     assert_eq!(cluster[2].tickets("login").consume(&text[..30], b"x").await, refused);
     assert_eq!(cluster[2].tickets("login").consume(&text, b"x").await, Ok(b"ada".to_vec()));
     assert_eq!(

@@ -14,7 +14,7 @@ async fn member_joins_and_restarts_with_custom_network_and_disk() {
     let env = machines.env(1);
     let builder = NodeBuilder::from_dir(path("node1")).unwrap().network(env.network).disk(env.disk);
     let founder = builder.form_at_once_if_new().open(Counter::default()).await.unwrap();
-    founder.propose(5).await.unwrap();
+    let _ = founder.propose(5).await.unwrap();
     let ticket = founder.invite(None, TIMEOUT).await.unwrap();
 
     for _ in ["join", "restart"] {

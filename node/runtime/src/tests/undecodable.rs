@@ -3,7 +3,7 @@
 
 use crate::health::diagnosis::{ProblemCode, Verdict};
 use crate::session::SessionOptions;
-use crate::testing::{Cluster, wait_for_status, wait_until};
+use crate::testing::{Cluster, wait_until};
 use crate::{Error, OpenError, ProposeOptions, StateMachine};
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
@@ -120,9 +120,9 @@ async fn undecodable_reply_retry_stops_no_member() {
 async fn undecodable_snapshot_never_replaces_log() {
     let mut cluster = Cluster::<Notes>::new(1).configure(|config| config.snapshot_entries = 5);
     let node = cluster.open(1).await;
-    node.propose(Command::KeepValue).await.unwrap();
+    let _ = node.propose(Command::KeepValue).await.unwrap();
     for _ in 0..30 {
-        node.propose(Command::Add(1)).await.unwrap();
+        let _ = node.propose(Command::Add(1)).await.unwrap();
     }
     node.shutdown().await;
     assert_eq!(node.status().borrow().snapshot, 0);
@@ -163,7 +163,7 @@ async fn failing_snapshot_is_a_problem_until_one_succeeds() {
     let cluster = Cluster::<Notes>::start(3).await;
     let [leader, follower, _] = cluster.leader_and_followers().await;
     let node = &cluster[leader];
-    node.propose(Command::KeepValue).await.unwrap();
+    let _ = node.propose(Command::KeepValue).await.unwrap();
     node.snapshot().await.unwrap_err();
 
     wait_until(async || cluster[follower].diagnose().await.verdict == Verdict::Degraded).await;
@@ -171,7 +171,7 @@ async fn failing_snapshot_is_a_problem_until_one_succeeds() {
     assert_eq!((problem.code, problem.node), (ProblemCode::StateMachine, Some(leader)));
     assert!(problem.hint.contains("`Notes::kept`"), "{problem:?}");
 
-    node.propose(Command::ForgetValues).await.unwrap();
+    let _ = node.propose(Command::ForgetValues).await.unwrap();
     sleep(Duration::from_secs(62)).await;
     assert_eq!(node.diagnose().await.problems, []);
     assert_eq!(cluster.leader().await, leader);
@@ -210,21 +210,15 @@ impl<const VERSION: u32> StateMachine for Quota<VERSION> {
 #[tokio::test(start_paused = true)]
 async fn raising_a_forgotten_version_keeps_the_field() {
     let cluster = Cluster::<Quota<0>>::start(1).await;
-    cluster[1].propose(500).await.unwrap();
+    let _ = cluster[1].propose(500).await.unwrap();
     let error = cluster[1].snapshot().await.unwrap_err();
     assert!(error.to_string().contains("raise `STATE_VERSION` to 1"), "{error}");
     cluster.stop([1]).await;
 
-    // The corrected build takes the overdue snapshot before the upgrade.
-    let open = async || {
-        let builder = cluster.builder(1).upgrade_automatically(false);
-        builder.open(Quota::<1>::default()).await.unwrap()
-    };
+    let open = async || cluster.builder(1).open(Quota::<1>::default()).await.unwrap();
     let node = open().await;
-    node.read(|_| ()).await.unwrap();
-    let partial = node.snapshot().await.unwrap().index;
-    node.raise_version(1).await.unwrap();
-    wait_for_status(&node, |status| status.snapshot > partial).await;
+    wait_until(async || node.version().await == Ok(1)).await;
+    node.snapshot().await.unwrap();
 
     node.shutdown().await;
     assert_eq!(open().await.read(|quota| quota.limit).await, Ok(500));
@@ -260,7 +254,7 @@ impl StateMachine for Sum {
 #[tokio::test(start_paused = true)]
 async fn field_that_restore_computes_survives() {
     let mut cluster = crate::testing::public::Cluster::start(1, Sum::default).await;
-    cluster.node(1).propose(5).await.unwrap();
+    let _ = cluster.node(1).propose(5).await.unwrap();
     cluster.node(1).snapshot().await.unwrap();
     assert_eq!(cluster.restart(1).await.read(|sum| sum.total).await, Ok(5));
 }

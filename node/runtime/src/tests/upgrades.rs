@@ -27,7 +27,7 @@ async fn version_rises_after_last_member_upgrades() {
         (open::<new::Shop>(&cluster, 1).await, open::<new::Shop>(&cluster, 2).await);
     let third = open::<old::Shop>(&cluster, 3).await;
     for item in (0..20).chain([7]) {
-        third.propose(old::Command::Restock(item)).await.unwrap();
+        let _ = third.propose(old::Command::Restock(item)).await.unwrap();
     }
     wait_for_links(&first).await;
     let refused = first.client().propose(new::Command::CountDeliveries(7)).await.unwrap_err();
@@ -46,7 +46,7 @@ async fn version_rises_after_last_member_upgrades() {
     wait_until(async || holdback(&first, 2).await.contains("not connected")).await;
     let third = open::<new::Shop>(&cluster, 3).await;
     wait_until(async || second.version().await.unwrap() > 0).await;
-    first.propose(new::Command::Restock(7)).await.unwrap();
+    let _ = first.propose(new::Command::Restock(7)).await.unwrap();
     for node in [&first, &second, &third] {
         assert_eq!(node.propose(new::Command::CountDeliveries(7)).await.unwrap().reply, 1);
     }
@@ -80,7 +80,7 @@ async fn manual_upgrade_waits_for_raise_version() {
 async fn old_build_cannot_join() {
     let mut cluster = Cluster::new(1);
     let first = open::<new::Shop>(&cluster, 1).await;
-    first.propose(new::Command::CountDeliveries(7)).await.unwrap();
+    let _ = first.propose(new::Command::CountDeliveries(7)).await.unwrap();
     let ticket = first.invite(Some(2), Duration::from_secs(600)).await.unwrap();
     cluster.add_machine(2, Medium::Simulated);
     let (mut config, env, addresses) = (cluster.config(2), cluster.env(2), [cluster.address(1)]);
@@ -143,9 +143,9 @@ where
 {
     let cluster = Cluster::new(1);
     let node = open::<Tally<(u8, u8), E, VERSION>>(&cluster, 1).await;
-    node.propose((0, 0)).await.unwrap();
+    let _ = node.propose((0, 0)).await.unwrap();
     node.snapshot().await.unwrap();
-    node.propose(last).await.unwrap();
+    let _ = node.propose(last).await.unwrap();
     node.shutdown().await;
 
     // The data of 0.1.6 has no types and no stamp.

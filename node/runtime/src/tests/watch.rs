@@ -19,13 +19,13 @@ async fn slow_watcher_skips_to_latest_state() {
     let mut sums = cluster[2].watch(select).unwrap();
     let writing = async {
         for _ in 0..3 {
-            cluster[1].propose(1).await.unwrap();
+            let _ = cluster[1].propose(1).await.unwrap();
         }
     };
     assert_eq!(tokio::join!(sums.next(), writing).0, Some(3));
     let before = calls.load(Ordering::Relaxed);
     for _ in 0..20 {
-        cluster[2].propose(1).await.unwrap();
+        let _ = cluster[2].propose(1).await.unwrap();
     }
     assert_eq!(calls.load(Ordering::Relaxed), before, "no result was requested");
     assert_eq!(sums.next().await, Some(23));
@@ -35,7 +35,7 @@ async fn slow_watcher_skips_to_latest_state() {
 #[tokio::test(start_paused = true)]
 async fn cancelled_next_loses_no_result() {
     let cluster = Cluster::<Counter>::start(3).await;
-    cluster[1].propose(1).await.unwrap();
+    let _ = cluster[1].propose(1).await.unwrap();
     let mut seen = 0;
     let select = move |counter: &Counter| {
         (std::mem::replace(&mut seen, counter.0) != counter.0).then_some(counter.0)
@@ -44,14 +44,14 @@ async fn cancelled_next_loses_no_result() {
     assert_eq!(sums.next().await, Some(1));
     let abandoned = tokio::time::timeout(Duration::ZERO, sums.next()).await;
     assert!(abandoned.is_err());
-    cluster[1].propose(1).await.unwrap();
+    let _ = cluster[1].propose(1).await.unwrap();
     assert_eq!(sums.next().await, Some(2), "the closure would not find it again");
 }
 
 #[tokio::test(start_paused = true)]
 async fn watch_ends_when_member_stops() {
     let mut cluster = Cluster::<Counter>::start(3).await;
-    cluster[1].propose(1).await.unwrap();
+    let _ = cluster[1].propose(1).await.unwrap();
     let last = cluster.take(3);
     let mut never = last.watch(|_: &Counter| None::<()>).unwrap();
     let dropping = async { drop(last) };
@@ -93,7 +93,7 @@ async fn raised_watch_limit_serves_every_stream() {
     }
     assert_eq!(watch().err(), Some(Error::Busy { limit: "watches_max" }));
 
-    node.propose(7).await.unwrap();
+    let _ = node.propose(7).await.unwrap();
     for mut stream in waiting {
         assert_eq!(stream.next().await, Some(7));
     }

@@ -15,7 +15,8 @@ const HOUR: Duration = Duration::from_hours(1);
 
 async fn put(node: &Node<Store>, ttl_ms: Option<u64>) {
     let put = [("key".to_owned(), Put { value: "value".into(), ttl_ms })].into();
-    node.change_keys(&Change { put, ..Change::default() }, Default::default()).await.unwrap();
+    let _ =
+        node.change_keys(&Change { put, ..Change::default() }, Default::default()).await.unwrap();
 }
 
 async fn repeat(period: Duration, work: impl AsyncFn()) {

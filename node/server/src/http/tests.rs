@@ -45,7 +45,7 @@ async fn open() -> Node<Store> {
 async fn use_key(node: &Node<Store>, key: &'static str) {
     let options = ProposeOptions { key: Some(key.into()), timeout: None };
     let command = Command::Delete { key: "never written".into(), expect: None };
-    node.propose_with(command, options).await.expect("the key is unused");
+    let _ = node.propose_with(command, options).await.expect("the key is unused");
 }
 
 fn use_small_segments(config: &mut Config) {
@@ -341,7 +341,7 @@ async fn status_matches_node_status() {
     let response = send(&router, "GET", "/v1/status", "").await;
     let status: Status = serde_json::from_slice(&response.body).expect("a status");
     assert_eq!(response.status, 200);
-    assert!(status == before || status == *node.status().borrow(), "{status:?}");
+    assert!(status == before || status == node.status_now(), "{status:?}");
 }
 
 /// Scripts on machines without a JSON parser search the text.

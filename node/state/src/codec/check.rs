@@ -8,9 +8,10 @@ mod tests;
 
 use super::untrusted::find_undecodable_field;
 use super::{encode, hints};
-use crate::hash::fields::FieldDigests;
+use crate::collections::table::encoded_size;
+use crate::hash::fields::{Field, FieldDigests};
 use crate::hash::probe::count_fields;
-use crate::version::{FieldSet, with_highest_version, with_version};
+use crate::version::{FieldSet, needed_version, with_highest_version, with_version};
 use postcard::ser_flavors::Flavor;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -49,6 +50,34 @@ pub(crate) fn check_command<T: Serialize + DeserializeOwned>(
         Expected::new(command, supported, supported).round_trip(command, identity)?;
     }
     Ok(())
+}
+
+/// Checks that `upgrade` turns `state` into the same state as its copy without the fields after
+/// `version`. Otherwise the result would depend on whether a member has loaded that copy.
+pub fn check_upgrade_keeps_fields<T: Serialize + DeserializeOwned>(
+    state: &T,
+    version: u32,
+    upgrade: impl Fn(T) -> T,
+) -> Result<(), String> {
+    let needed = needed_version(state, version);
+    if needed == version {
+        return Ok(());
+    }
+
+    let upgraded_copy = |version| {
+        let bytes = with_version(version, || encode(state, Vec::new()))?;
+        let copy = with_version(version, || postcard::from_bytes(&bytes));
+        let copy = copy.map_err(|error| error.to_string())?;
+        let upgraded = catch_unwind(AssertUnwindSafe(|| upgrade(copy)));
+        upgraded.map_err(|_| "`on_upgrade` panicked; see its message".to_owned())
+    };
+
+    let expected = Expected::new(&upgraded_copy(needed)?, u32::MAX, u32::MAX);
+    let length = encoded_size(state) as u64;
+    match expected.find_alteration(length, &|| upgraded_copy(version))? {
+        (_, None) => Ok(()),
+        (_, Some(field)) => Err(hints::uninitialized(type_name::<T>(), field, version)),
+    }
 }
 
 /// Checks what can be checked without the value's `Deserialize`: that it omits no field.
@@ -162,6 +191,23 @@ impl Expected {
         length: u64,
         decode: &dyn Fn() -> Result<T, String>,
     ) -> Result<T, String> {
+        let name = type_name::<T>();
+        match self.find_alteration(length, decode)? {
+            (copy, None) => Ok(copy),
+            (_, Some(field)) if self.highest_version > self.fields.supported => {
+                Err(hints::undeclared_version(name, field, self.highest_version))
+            }
+            (_, Some(field)) => Err(hints::altered(name, field, self.digests.omitted)),
+        }
+    }
+
+    /// Returns a copy from `decode`, and the innermost field in which every copy differs from the
+    /// described value. That field may have no name.
+    fn find_alteration<T: Serialize>(
+        &self,
+        length: u64,
+        decode: &dyn Fn() -> Result<T, String>,
+    ) -> Result<(T, Option<Option<Field>>), String> {
         let mut copy = decode()?;
         let first = self.digests_of(&copy);
         let mut altered = self.digests.differences(&first);
@@ -176,15 +222,7 @@ impl Expected {
             altered.retain(|field| first.agrees_with(&next, *field));
             confirmations -= 1;
         }
-
-        let name = type_name::<T>();
-        match altered.first() {
-            None => Ok(copy),
-            Some(field) if self.highest_version > self.fields.supported => {
-                Err(hints::undeclared_version(name, *field, self.highest_version))
-            }
-            Some(field) => Err(hints::altered(name, *field, self.digests.omitted)),
-        }
+        Ok((copy, altered.first().copied()))
     }
 
     /// Names the innermost field in which `other` differs from the described value.

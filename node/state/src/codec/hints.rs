@@ -61,6 +61,14 @@ pub(super) fn undeclared_version(name: &str, field: Option<Field>, version: u32)
     )
 }
 
+pub(super) fn uninitialized(name: &str, field: Option<Field>, version: u32) -> String {
+    let field = field.map_or("a field".to_owned(), |field| field.to_string());
+    format!(
+        "{name} would lose {field}, which is set although version {version} omits it; leave a \
+         `Since` field at its type's default, also in the initial state, until `on_upgrade` sets it"
+    )
+}
+
 pub(super) fn leftover(name: &str) -> String {
     format!(
         "{name} decodes fewer bytes than it encodes; fix its `Deserialize`, or use serde's `skip` instead of `skip_deserializing`"

@@ -32,6 +32,12 @@ impl Layout {
         Self { version: version.min(supported), supported }
     }
 
+    /// Returns the version whose fields the layout has.
+    #[must_use]
+    pub const fn version(self) -> u32 {
+        self.version
+    }
+
     /// Returns whether the layout has all fields of this build.
     #[must_use]
     pub const fn is_newest(self) -> bool {

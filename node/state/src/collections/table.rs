@@ -1,12 +1,14 @@
 //! [`Table`], a map for replicated state that can report the changes since a revision.
 
+use crate::collections::number_index::NumberIndex;
 use crate::collections::tree::Tree;
+use crate::context::{ApplyContext, is_comparing};
 use holm_raft_core::bug;
 use holm_raft_core::limit::{self, Limit};
 use serde::de::Error;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use std::borrow::{Borrow, Cow};
-use std::ops::Bound::{self, Excluded, Included, Unbounded};
+use std::ops::Bound::{self, Excluded};
 use std::ops::RangeBounds;
 use std::time::Duration;
 
@@ -15,12 +17,12 @@ use std::time::Duration;
 /// Cloning takes constant time, so snapshots are cheap.
 ///
 /// Each change gets the next revision of the whole table, and each key keeps the revision of its
-/// latest change. Older values are not kept. The table keeps tombstones for the latest 100,000
-/// removed keys, up to 16 MiB. A reader that has missed more removals must read the whole table
-/// again.
+/// latest change. Revisions jump after a restore or recovery, so none is used twice. The table
+/// keeps the names of the latest 1,000 removed keys. A reader that has missed more removals must
+/// read the whole table again.
 ///
-/// Keys can expire by log time: see [`expire`](Self::expire). If readers outlive a restore or
-/// recovery, see [`raise_revision`](Self::raise_revision).
+/// Keys can expire by log time: see [`expire`](Self::expire). If no reader needs the changes, use
+/// the smaller [`Map`](crate::Map).
 ///
 /// ```
 /// # extern crate holm_state as holm;
@@ -46,6 +48,7 @@ pub struct Table<K, V> {
     /// `None` is used only to search for the first key of a revision.
     changes: Tree<(u64, Option<K>), ()>,
     tombstones: Tombstones<K>,
+    tombstones_max: usize,
     /// The expiry time of each key that has one, in milliseconds of log time.
     expiry: NumberIndex<K>,
     /// The revision of the latest change, or 0 before the first change.
@@ -115,12 +118,7 @@ impl<K: Ord, V> Table<K, V> {
     where
         K: Borrow<Q>,
     {
-        let rows = self.rows.range(keys.start_bound()).map(|(key, row)| to_entry(key, row));
-        rows.take_while(move |row| match keys.end_bound() {
-            Included(end) => row.key.borrow() <= end,
-            Excluded(end) => row.key.borrow() < end,
-            Unbounded => true,
-        })
+        self.rows.within(keys).map(|(key, row)| to_entry(key, row))
     }
 
     /// Iterates over the keys that changed after the revision `since`, each once with its latest
@@ -174,8 +172,8 @@ impl<K: Ord + Clone + Serialize, V: Clone> Table<K, V> {
         K: Borrow<Q>,
     {
         let owned_key = self.rows.get_key_value(key)?.0.clone();
+        self.revision = self.next_revision();
         let row = self.rows.get_mut(key)?;
-        self.revision = self.revision.checked_add(1).expect("revisions never run out");
 
         // The index lists only a key's latest change.
         self.changes.remove_present(&(row.revision, Some(owned_key.clone())));
@@ -197,13 +195,22 @@ impl<K: Ord + Clone + Serialize, V: Clone> Table<K, V> {
     /// Writes and removes several keys under one revision, and returns that revision. A value of
     /// `None` removes the key. If nothing is written or removed, the revision is unchanged.
     pub fn change(&mut self, changes: impl IntoIterator<Item = (K, Option<V>)>) -> u64 {
-        let revision = self.revision.checked_add(1).expect("revisions never run out");
+        let revision = self.next_revision();
         for (key, value) in changes {
             if self.apply_change(key, revision, value) {
                 self.revision = revision;
             }
         }
         self.revision
+    }
+
+    /// Returns the revision for a change, which no lost history has used.
+    fn next_revision(&mut self) -> u64 {
+        let floor = ApplyContext::current().epoch_floor;
+        if self.revision < floor {
+            self.raise_revision(floor);
+        }
+        self.revision.checked_add(1).expect("revisions never run out")
     }
 
     /// Makes a key expire at this log time. Does nothing if the key does not exist. The next write
@@ -224,8 +231,8 @@ impl<K: Ord + Clone + Serialize, V: Clone> Table<K, V> {
         }
     }
 
-    /// Makes future revisions continue above `floor`. Call this method from
-    /// `StateMachine::on_new_epoch`, so that no revision repeats after a restore or recovery.
+    /// Makes future revisions continue above `floor`. After a restore or recovery, the next change
+    /// does that by itself, so a call from `StateMachine::on_new_epoch` is optional.
     /// Existing keys keep their revisions. All tombstones are dropped, so
     /// [`changes`](Self::changes) returns `None` for every revision below the table's new revision.
     pub fn raise_revision(&mut self, floor: u64) {
@@ -288,7 +295,7 @@ impl<K: Ord + Clone + Serialize, V: Clone> Table<K, V> {
 
         // Adding a tombstone may evict the oldest ones. The closure removes those from the revision
         // index.
-        self.tombstones.add(key, revision, |revision, key| {
+        self.tombstones.add(key, revision, self.tombstones_max, |revision, key| {
             self.changes.remove_present(&(revision, Some(key)));
         });
         true
@@ -327,9 +334,19 @@ impl<K, V> Default for Table<K, V> {
             rows: Tree::default(),
             changes: Tree::default(),
             tombstones: Tombstones::default(),
+            tombstones_max: TABLE_TOMBSTONES_MAX,
             expiry: NumberIndex::default(),
             revision: 0,
         }
+    }
+}
+
+impl<K, V> Table<K, V> {
+    /// Creates a courier's table, which keeps as many tombstones as the store does.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_long_history() -> Self {
+        Self { tombstones_max: TOMBSTONES_MAX, ..Self::default() }
     }
 }
 
@@ -401,8 +418,10 @@ impl<K: Ord + Borrow<str>, V: Clone> TableView<V> for Table<K, V> {
     }
 }
 
-/// The maximum number of tombstones that a table keeps.
+/// The maximum number of tombstones that the store and its couriers keep.
 pub const TOMBSTONES_MAX: usize = 100_000;
+/// The same for a table of an application.
+const TABLE_TOMBSTONES_MAX: usize = 1_000;
 /// The maximum total size of the tombstones' keys, encoded with postcard.
 const TOMBSTONE_BYTES_MAX: usize = 16 << 20;
 
@@ -439,13 +458,17 @@ impl<K: Ord + Clone + Serialize> Tombstones<K> {
         Self { bytes: keys.keys().map(encoded_size).sum(), keys: keys.into(), evicted_up_to }
     }
 
-    /// Records that `key` was removed at `revision`, and evicts the oldest tombstones beyond the
-    /// limits. Calls `on_evict` with the revision and the key of each evicted tombstone.
-    pub fn add(&mut self, key: K, revision: u64, mut on_evict: impl FnMut(u64, K)) {
+    /// Records that `key` was removed at `revision`, and then [evicts](Self::evict) tombstones.
+    pub fn add(&mut self, key: K, revision: u64, count_max: usize, on_evict: impl FnMut(u64, K)) {
         self.bytes += encoded_size(&key);
         self.keys.insert(key, revision);
+        self.evict(count_max, on_evict);
+    }
 
-        while limit::is_exceeded(Limit::Tombstones, self.keys.len(), TOMBSTONES_MAX)
+    /// Evicts the oldest tombstones beyond `count_max` or the limit in bytes. Calls `on_evict` with
+    /// the revision and the key of each.
+    fn evict(&mut self, count_max: usize, mut on_evict: impl FnMut(u64, K)) {
+        while limit::is_exceeded(Limit::Tombstones, self.keys.len(), count_max)
             || limit::is_exceeded(Limit::TombstoneBytes, self.bytes, TOMBSTONE_BYTES_MAX)
         {
             let (evicted_revision, evicted_key) =
@@ -475,71 +498,6 @@ impl<K> Tombstones<K> {
 impl<K> Default for Tombstones<K> {
     fn default() -> Self {
         Self::empty_at(0)
-    }
-}
-
-/// A map from keys to numbers, with a secondary index by number. Invariant: `order` holds exactly
-/// the pairs of `numbers`.
-#[derive(Clone, Debug, PartialEq, Eq)]
-struct NumberIndex<K> {
-    numbers: Tree<K, u64>,
-    order: Tree<(u64, K), ()>,
-}
-
-impl<K: Ord> NumberIndex<K> {
-    fn len(&self) -> usize {
-        self.numbers.len()
-    }
-
-    /// Returns the lowest number.
-    fn first(&self) -> Option<u64> {
-        self.order.first().map(|((number, _), ())| *number)
-    }
-
-    const fn order(&self) -> &Tree<(u64, K), ()> {
-        &self.order
-    }
-
-    const fn numbers(&self) -> &Tree<K, u64> {
-        &self.numbers
-    }
-}
-
-impl<K: Ord + Clone> NumberIndex<K> {
-    /// Sets a key's number, replacing any previous number.
-    fn insert(&mut self, key: K, number: u64) {
-        if let Some(previous) = self.numbers.insert(key.clone(), number) {
-            self.order.remove(&(previous, key.clone()));
-        }
-        self.order.insert((number, key), ());
-    }
-
-    /// Removes a key from both maps, and returns its number (an expiry time or a revision).
-    fn remove(&mut self, key: &K) -> Option<u64> {
-        // In most tables this index is empty, so the lookup usually ends here.
-        let (key, number) = self.numbers.remove(key)?;
-        self.order.remove(&(number, key));
-        Some(number)
-    }
-
-    /// Removes the key with the lowest number.
-    fn pop_first(&mut self) -> Option<(u64, K)> {
-        let ((number, key), ()) = self.order.pop_first()?;
-        self.numbers.remove(&key);
-        Some((number, key))
-    }
-}
-
-impl<K: Ord + Clone> From<Tree<K, u64>> for NumberIndex<K> {
-    fn from(numbers: Tree<K, u64>) -> Self {
-        let order = Tree::from_keys(numbers.iter().map(|(key, number)| (*number, key.clone())));
-        Self { numbers, order }
-    }
-}
-
-impl<K> Default for NumberIndex<K> {
-    fn default() -> Self {
-        Self { numbers: Tree::default(), order: Tree::default() }
     }
 }
 
@@ -579,19 +537,53 @@ struct StoredTable<K, V> {
 impl<K: Ord + Clone, V> Table<K, V> {
     /// Returns the tombstones and expiry times for a snapshot.
     fn lifetimes(&self) -> Lifetimes<K> {
-        let removed = self.tombstones.keys().clone();
         let due = self.expiry.numbers().clone();
+
+        // Releases keep different numbers of tombstones, so those of an application's table depend
+        // on the snapshot from which a member has upgraded.
+        if is_comparing() && self.tombstones_max == TABLE_TOMBSTONES_MAX {
+            return Lifetimes { forgotten: 0, removed: Tree::default(), due };
+        }
+
+        let removed = self.tombstones.keys().clone();
         Lifetimes { forgotten: self.tombstones.evicted_up_to(), removed, due }
     }
 }
 
 impl<K: Ord + Clone + Serialize, V: Clone> Table<K, V> {
-    /// Rebuilds a table, including its revision index, from the parts of a snapshot.
-    fn from_snapshot(revision: u64, rows: Tree<K, Row<V>>, lifetimes: Lifetimes<K>) -> Self {
-        let Lifetimes { forgotten: evicted_up_to, removed, due: expiry_times } = lifetimes;
-        let changes = Self::index_changes(&rows, &removed);
-        let tombstones = Tombstones::from_snapshot(removed, evicted_up_to);
-        Self { rows, changes, tombstones, expiry: NumberIndex::from(expiry_times), revision }
+    /// Decodes a table that was created [`with_long_history`](Self::with_long_history).
+    #[doc(hidden)]
+    pub fn deserialize_long_history<'de, D: Deserializer<'de>>(from: D) -> Result<Self, D::Error>
+    where
+        K: Deserialize<'de>,
+        V: Deserialize<'de>,
+    {
+        Self::from_snapshot(StoredTable::deserialize(from)?, TOMBSTONES_MAX)
+    }
+
+    /// Rebuilds a table, including its revision index, from a snapshot.
+    fn from_snapshot<E: Error>(
+        stored: StoredTable<K, V>,
+        tombstones_max: usize,
+    ) -> Result<Self, E> {
+        let StoredTable { version, revision, rows, rest: lifetimes } = stored;
+        if version != VERSION {
+            let message = format!("a table of version {version}, and this build reads {VERSION}");
+            return Err(E::custom(message));
+        }
+        if lifetimes.removed.keys().any(|key| rows.contains_key(key)) {
+            return Err(E::custom("a key of a table is both present and removed"));
+        }
+
+        // Releases up to 0.1.6 have kept more tombstones.
+        let mut tombstones = Tombstones::from_snapshot(lifetimes.removed, lifetimes.forgotten);
+        if tombstones.keys.len() > tombstones_max {
+            tombstones.evict(tombstones_max, |_, _| {});
+        }
+
+        let changes = Self::index_changes(&rows, tombstones.keys());
+        let expiry = NumberIndex::from(lifetimes.due);
+        Ok(Self { rows, changes, tombstones, tombstones_max, expiry, revision })
     }
 
     /// Builds the index of all written and removed keys by the revision of their latest change.
@@ -623,24 +615,13 @@ where
     V: Clone + Deserialize<'de>,
 {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        let StoredTable { version, revision, rows, rest: lifetimes } =
-            StoredTable::deserialize(deserializer)?;
-
-        if version != VERSION {
-            let message = format!("a table of version {version}, and this build reads {VERSION}");
-            return Err(D::Error::custom(message));
-        }
-        if lifetimes.removed.keys().any(|key| rows.contains_key(key)) {
-            return Err(D::Error::custom("a key of a table is both present and removed"));
-        }
-
-        Ok(Self::from_snapshot(revision, rows, lifetimes))
+        Self::from_snapshot(StoredTable::deserialize(deserializer)?, TABLE_TOMBSTONES_MAX)
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::{TOMBSTONES_MAX, *};
+    use super::*;
     use proptest::prelude::*;
     use std::collections::{BTreeMap, BTreeSet};
 
@@ -720,16 +701,54 @@ mod tests {
     #[test]
     fn changes_unknown_after_tombstone_limit() {
         let mut table = Table::default();
-        let count = TOMBSTONES_MAX as u64 + 2;
+        let count = TABLE_TOMBSTONES_MAX as u64 + 2;
         table.change((0..count).map(|key| (key, Some(()))));
         for key in 0..count {
             table.remove(&key);
         }
         // The first two tombstones, of revisions 2 and 3, are evicted.
         assert!(table.changes(2).is_none());
-        assert_eq!(table.changes(3).map(Iterator::count), Some(TOMBSTONES_MAX));
+        assert_eq!(table.changes(3).map(Iterator::count), Some(TABLE_TOMBSTONES_MAX));
         assert!(table.changes(count + 2).is_none(), "the table has not come that far");
         check(&table);
+    }
+
+    #[test]
+    fn tables_upgraded_from_different_snapshots_are_small_and_hash_alike() {
+        let decode = |table: &Table<u32, ()>| -> Table<u32, ()> {
+            postcard::from_bytes(&postcard::to_stdvec(table).unwrap()).unwrap()
+        };
+        let mut old_release = Table::with_long_history();
+        for key in 0..3_000 {
+            old_release.insert(key, ());
+            old_release.remove(&key);
+        }
+
+        // The key's return frees the place of a tombstone, which only the old release can fill.
+        let mut early = decode(&old_release);
+        early.insert(2_999, ());
+        old_release.insert(2_999, ());
+        let late = decode(&old_release);
+        assert_eq!([&early, &late].map(|table| table.tombstone_size().0), [999, 1_000]);
+
+        let [early, late] = [early, late].map(|table| {
+            let mut hasher = crate::StateHasher::new(Default::default());
+            hasher.add(&table).unwrap();
+            hasher.stamp(0)
+        });
+        assert_eq!(early, late);
+    }
+
+    #[test]
+    fn change_in_new_epoch_repeats_no_revision() {
+        let mut table = Table::default();
+        table.insert("a", 1);
+
+        let in_epoch = |epoch_floor| ApplyContext { epoch_floor, keeps_pending_events: true };
+        assert_eq!(in_epoch(100).run(|| table.insert("b", 2)), 101);
+        in_epoch(200).run(|| table.update("a", |value| *value += 1));
+        assert_eq!(table.revision_of("a"), 201);
+        assert!(table.changes(102).is_none(), "the lost history may have had that revision");
     }
 
     #[test]

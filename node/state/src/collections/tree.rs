@@ -12,6 +12,7 @@ use std::borrow::Borrow;
 use std::cmp::Ordering;
 use std::marker::PhantomData;
 use std::ops::Bound::{self, Excluded, Included, Unbounded};
+use std::ops::RangeBounds;
 use std::sync::Arc;
 use std::{fmt, slice};
 
@@ -525,6 +526,18 @@ impl<K, V> Tree<K, V> {
             Excluded(from) => key.borrow() <= from,
             Unbounded => false,
         })
+    }
+
+    /// Iterates in order over the rows whose keys are within `bounds`.
+    pub fn within<Q: Ord + ?Sized>(
+        &self,
+        bounds: impl RangeBounds<Q>,
+    ) -> impl Iterator<Item = (&K, &V)>
+    where
+        K: Borrow<Q>,
+    {
+        self.range(bounds.start_bound())
+            .take_while(move |(key, _)| bounds.contains((*key).borrow()))
     }
 
     /// Iterates over the rows in key order, starting at the first key for which `is_before` is

@@ -1,7 +1,7 @@
 //! What subscribers and delivery handlers receive from an [`Outbox`]. The functions are for the
 //! runtime, and `holm` exports only the types.
 
-use super::Outbox;
+use super::{Format, Outbox};
 use holm_raft_core::bug;
 use holm_raft_core::limit::{self, Limit};
 use serde::{Deserialize, Serialize};
@@ -23,7 +23,8 @@ pub struct Event<E> {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Batch<E> {
-    /// Set if the outbox has dropped unacknowledged events before these.
+    /// Set if the outbox has dropped unacknowledged events before these. It does so only before its
+    /// first delivery, or until all members are upgraded from 0.1.6.
     pub gap: Option<Gap>,
     /// Between 1 and 1,000 consecutive events, oldest first.
     pub events: Vec<Event<E>>,
@@ -74,6 +75,9 @@ pub enum GapCause {
     /// The cluster has not reached the position, which may be from another cluster or outbox. The
     /// events continue with the oldest retained one.
     UnknownPosition,
+    /// For a whole request timeout, the member has had no leader or could not apply entries, so it
+    /// may lack newer events. They follow when it has recovered. An outage is reported once.
+    Outage,
 }
 
 impl GapCause {
@@ -82,6 +86,7 @@ impl GapCause {
             Self::Overflow => "the outbox has dropped the next events",
             Self::NewEpoch => "a restore or recovery has undone that event",
             Self::UnknownPosition => "the outbox has not reached that position",
+            Self::Outage => "this member is cut off or stalled, and may lack newer events",
         }
     }
 }
@@ -119,9 +124,14 @@ pub const fn acknowledged<E>(outbox: &Outbox<E>) -> u64 {
     outbox.acknowledged
 }
 
-/// Returns whether [`Outbox::on_new_epoch`] was ever called.
-pub const fn has_changed_epoch<E>(outbox: &Outbox<E>) -> bool {
-    outbox.floor > 0
+/// Returns whether the outbox keeps every unacknowledged event.
+pub fn keeps_pending<E>(outbox: &Outbox<E>) -> bool {
+    outbox.format == Format::V2
+}
+
+/// Returns the gap that tells a subscriber at `position` of its member's outage.
+pub const fn outage_at(position: u64) -> Gap {
+    Gap { after: position, resumes_after: position, cause: GapCause::Outage }
 }
 
 fn events_after<E: Clone>(outbox: &Outbox<E>, after: u64) -> impl Iterator<Item = Event<E>> {

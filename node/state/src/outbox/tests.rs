@@ -3,6 +3,10 @@
 use super::Outbox;
 use super::read::{BATCH_EVENTS_MAX, Event, Gap, GapCause, next_after, next_batch};
 use crate::codec;
+use crate::context::ApplyContext;
+
+/// The rules of a cluster that has a member of 0.1.6.
+const MIXED: ApplyContext = ApplyContext { epoch_floor: 0, keeps_pending_events: false };
 
 fn filled(capacity: usize, count: usize) -> Outbox<usize> {
     let mut outbox = Outbox::with_capacity(capacity);
@@ -33,6 +37,25 @@ fn acknowledged_events_remain_for_subscribers() {
     assert!(!outbox.is_full());
     assert_eq!(next_batch(&outbox, 0, usize::MAX), None);
     assert_eq!(next_after(&outbox, 0), Some(Ok(Event { position: 1, value: 1 })));
+}
+
+#[test]
+fn delivered_outbox_keeps_pending_events_until_they_are_acknowledged() {
+    let mut outbox = filled(2, 1);
+    let mut beside_old_release = outbox.clone();
+    outbox.acknowledge(0);
+    MIXED.run(|| beside_old_release.acknowledge(0));
+
+    for value in 2..=5 {
+        outbox.push(value);
+        beside_old_release.push(value);
+    }
+    assert_eq!((outbox.pending(), beside_old_release.pending()), (5, 2));
+
+    outbox.acknowledge(2);
+    assert!(outbox.iter().map(|(position, _)| position).eq([3, 4, 5]));
+    outbox.acknowledge(5);
+    assert!(outbox.iter().map(|(position, _)| position).eq([4, 5]));
 }
 
 #[test]
@@ -92,13 +115,17 @@ fn rows_of_a_database_rebuild_the_outbox() {
 #[test]
 fn encoding_is_stable_and_versioned() {
     let mut outbox = filled(2, 5);
-    outbox.acknowledge(4);
+    MIXED.run(|| outbox.acknowledge(4));
     outbox.on_new_epoch(100);
 
     let mut golden: [u8; 12] = [0, 2, 5, 3, 4, 1, 100, 2, 4, 4, 5, 5];
     assert_eq!(codec::to_bytes(&outbox).unwrap().to_vec(), golden);
     assert_eq!(postcard::from_bytes::<Outbox<usize>>(&golden).unwrap(), outbox);
 
+    outbox.acknowledge(4);
     golden[0] = 1;
+    assert_eq!(codec::to_bytes(&outbox).unwrap().to_vec(), golden);
+
+    golden[0] = 2;
     assert!(postcard::from_bytes::<Outbox<usize>>(&golden).is_err());
 }

@@ -187,6 +187,7 @@ macro_rules! assert_traced {
 #[test]
 fn library_types_hide_no_edit() {
     assert_traced!(IpAddr, Duration, NonZeroU8, char, [u8; 32], HashMap<String, f64>);
+    assert_traced!(crate::Map<String, u8>);
     assert_traced!(Table<String, u8>, Outbox<String>, BTreeMap<IpAddr, Result<u8, ()>>);
 }
 
@@ -233,5 +234,5 @@ fn oversized_types_lose_their_oldest_versions() {
 #[test]
 fn stored_types_keep_their_encoding() {
     let current = build! { struct T { rows: Table<String, u64>, events: Outbox<bool> } };
-    assert_eq!(current.digest(), 14_721_669_793_299_345_805);
+    assert_eq!(current.digest(), 4_701_338_020_988_038_005);
 }

@@ -10,7 +10,7 @@ use holm_raft_core::bug;
 use holm_raft_core::limit::{self, Limit};
 use holm_state::collections::packed::{Builder, NEVER, PackedMap, PackedValue, varint};
 use holm_state::collections::table;
-use holm_state::collections::table::{Listing, TableView, Tombstones, expiry_ms};
+use holm_state::collections::table::{Listing, TOMBSTONES_MAX, TableView, Tombstones, expiry_ms};
 use holm_state::collections::tree::{deserialize_rows, serialize_rows};
 use journal::{Journal, Slot};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
@@ -152,7 +152,7 @@ impl Keyspace {
         }
 
         // No index refers to tombstones, so an evicted tombstone needs no cleanup.
-        self.tombstones.add(key.into(), revision, |_, _| ());
+        self.tombstones.add(key.into(), revision, TOMBSTONES_MAX, |_, _| ());
         self.set_revision(revision);
         true
     }
@@ -633,7 +633,7 @@ mod tests {
     use super::*;
     use holm_raft_core::split_mix;
     use holm_state::codec::{decode, encode};
-    use holm_state::collections::table::{TOMBSTONES_MAX, Table};
+    use holm_state::collections::table::Table;
     use std::ops::Bound::Unbounded;
 
     #[test]

@@ -101,7 +101,8 @@ pub(super) async fn slow_snapshot() -> Nodes {
     let mut nodes = after(cluster, &[Action::MoveAside(3)]).await;
 
     for number in 0..200 {
-        nodes.cluster[1].propose(put(&"k".repeat(number + 1), 3 * VALUE_BYTES)).await.unwrap();
+        let _ =
+            nodes.cluster[1].propose(put(&"k".repeat(number + 1), 3 * VALUE_BYTES)).await.unwrap();
     }
     nodes.start(3).await;
     nodes.perform(Action::Replace(3)).await;
@@ -143,7 +144,7 @@ pub(super) async fn two_rolled_back() -> Nodes {
 pub(super) async fn failed_sync() -> Nodes {
     let nodes = healthy(three()).await;
     nodes.cluster.disk(3).fail_syncs(1);
-    nodes.cluster[1].propose(put("k", 1)).await.unwrap();
+    let _ = nodes.cluster[1].propose(put("k", 1)).await.unwrap();
     nodes
 }
 
@@ -228,7 +229,7 @@ pub(super) async fn distant_leader() -> Nodes {
 
 pub(super) async fn site_down() -> Nodes {
     let nodes = after(three().with_witness(3), &[Action::Stop(2)]).await;
-    nodes.cluster[1].propose(put("k", 1)).await.unwrap();
+    let _ = nodes.cluster[1].propose(put("k", 1)).await.unwrap();
     nodes
 }
 
@@ -261,13 +262,13 @@ pub(super) async fn two_full_disks() -> Nodes {
 pub(super) async fn stalled_disk() -> Nodes {
     let nodes = healthy(three()).await;
     nodes.cluster.disk(3).stall();
-    nodes.cluster[1].propose(put("k", 1)).await.unwrap();
+    let _ = nodes.cluster[1].propose(put("k", 1)).await.unwrap();
     nodes
 }
 
 pub(super) async fn full_store() -> Nodes {
     let cluster = three().with_options(|_, builder| builder.store_bytes_max(4_000));
     let nodes = healthy(cluster).await;
-    nodes.cluster[1].propose(put(LARGE_KEY, 3_200)).await.unwrap();
+    let _ = nodes.cluster[1].propose(put(LARGE_KEY, 3_200)).await.unwrap();
     nodes
 }

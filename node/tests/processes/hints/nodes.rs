@@ -124,7 +124,7 @@ impl Nodes {
             Action::RepairDisk(id) => self.cluster.disk(id).resume(),
             Action::DeleteKeys => {
                 let delete = Command::Delete { key: LARGE_KEY.into(), expect: None };
-                self.leader().await.propose(delete).await.unwrap();
+                let _ = self.leader().await.propose(delete).await.unwrap();
             }
         }
     }
@@ -166,7 +166,7 @@ impl Nodes {
 
         let has_data = leader.read(|store| store.get(EARLY_KEY).is_some()).await;
         assert_eq!(has_data, Ok(self.has_data));
-        leader.propose(put("late", 1)).await.unwrap();
+        let _ = leader.propose(put("late", 1)).await.unwrap();
     }
 }
 

@@ -13,10 +13,10 @@ use std::any::Any;
 
 /// An application's state machine, with its types erased.
 pub trait Guest: Send {
-    /// Advances the state machine to the index and the log time of an entry.
+    /// Advances the state machine to the index and the log time of an entry without a command.
     fn advance(&mut self, index: Index, time: LogTime) -> Check;
-    /// Applies an encoded command, and returns the encoded reply.
-    fn apply(&mut self, command: &[u8]) -> Result<Bytes, Violation>;
+    /// Applies the encoded command of an entry, and returns the encoded reply.
+    fn apply(&mut self, index: Index, time: LogTime, command: &[u8]) -> Result<Bytes, Violation>;
     /// Returns the encoded state.
     fn snapshot(&self) -> Result<Bytes, Violation>;
     /// Returns the guest as `Any`, so that its clients can downcast it.
@@ -104,8 +104,8 @@ impl GuestState {
 
         let guest = match &mut self.guest {
             Some(guest) if self.machine.effects > effects => {
-                guest.advance(entry.id.index, entry.time)?;
-                let guest_reply = guest.apply(&data[Command::BYTES..])?;
+                let guest_reply =
+                    guest.apply(entry.id.index, entry.time, &data[Command::BYTES..])?;
                 Some((guest_reply, guest.snapshot()?))
             }
             _ => None,

@@ -3,18 +3,21 @@
 //! Invariants:
 //! - A position identifies one event, on all members and across a restore.
 //! - A consumer receives the event that follows its position, or a gap.
-//! - A gap occurs only beyond the outbox's capacity, or after an event that a restore has undone.
+//! - A gap occurs only beyond the outbox's capacity, after an event that a restore has undone, or
+//!   in an outage.
+//! - Once a delivery has started, no unacknowledged event is dropped.
 //! - Each event is delivered before any later one, unless the handler is told of its loss.
 
 use crate::node_sim::context::RunState;
 use crate::node_sim::context::conditions::setting;
 use crate::node_sim::context::findings::{count_event, report};
-use holm_state::outbox::read::{Batch, Event, Gap, GapCause};
+use holm_state::Outbox;
+use holm_state::outbox::read::{Batch, Event, Gap, GapCause, keeps_pending};
 use std::collections::{BTreeMap, BTreeSet};
 
 const UNIQUE: &str = "a position identifies one event";
 pub(crate) const IN_ORDER: &str = "events arrive in order";
-const REAL_GAPS: &str = "every gap has a cause";
+pub(crate) const REAL_GAPS: &str = "every gap has a cause";
 pub(crate) const AT_LEAST_ONCE: &str = "events are delivered at least once";
 
 #[derive(Default)]
@@ -97,7 +100,8 @@ impl History {
                 let surviving = self.events.range(..after).next_back().map_or(0, |(at, _)| *at);
                 self.is_undone(after) && gap.resumes_after == surviving
             }
-            // All positions come from this outbox.
+            // The outbox has yet to skip the lost positions.
+            GapCause::UnknownPosition => self.is_undone(after),
             _ => false,
         };
 
@@ -108,5 +112,15 @@ impl History {
 
     fn is_undone(&self, position: u64) -> bool {
         self.undone.contains_key(&position)
+    }
+}
+
+/// Checks an outbox that had `earlier_pending` unacknowledged events before a push.
+pub(crate) fn check_push(outbox: &Outbox<u64>, earlier_pending: usize) {
+    if keeps_pending(outbox) && outbox.pending() <= earlier_pending {
+        report!(AT_LEAST_ONCE, "an outbox that is delivered drops an unacknowledged event");
+    }
+    if setting(|settings| settings.outbox_rejects) && earlier_pending >= outbox.capacity() {
+        report!(AT_LEAST_ONCE, "an outbox at its capacity does not count as full");
     }
 }

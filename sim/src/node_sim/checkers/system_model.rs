@@ -28,6 +28,7 @@ const TICKETS: u8 = 1;
 const ISSUE: u8 = 0;
 const CONSUME: u8 = 1;
 const WITHDRAW: u8 = 3;
+const REDEEM: u8 = 4;
 const CLAIMS: u8 = 4;
 const ACQUIRE: u8 = 0;
 const RENEW: u8 = 1;
@@ -197,7 +198,7 @@ impl SystemModel {
                     );
                 }
             }
-            [TICKETS, CONSUME, consume @ ..] => {
+            [TICKETS, CONSUME | REDEEM, consume @ ..] => {
                 let (hash, _, consumer): (_, &[u8], _) = from_bytes(consume)?;
                 let ticket = self.tickets.entry(hash).or_default();
                 if ticket.first_use.is_none() && !ticket.is_withdrawn && now < ticket.expires_at {

@@ -20,6 +20,7 @@ use crate::node_sim::world::host::{CLUSTER_NAME, ProcessFault};
 use crate::node_sim::world::machines::{Machine, Machines};
 use bytes::Bytes;
 use holm_runtime::courier::{CourierError, Policy, Step, StepReply};
+use holm_runtime::handle::NodeInternals;
 use holm_runtime::store::remote::{Request, Write};
 use holm_runtime::store::{Change, Put, Store, remote};
 use holm_runtime::topology::Topology;
@@ -132,7 +133,7 @@ impl Side {
         loop {
             let hosts: Vec<_> =
                 self.members.borrow().iter().map(|id| self.machines.host(*id)).collect();
-            health::sample(net, &hosts, Node::status);
+            health::sample(net, &hosts, |node| node.handle().status());
             sleep(SAMPLE_INTERVAL).await;
         }
     }
@@ -244,7 +245,9 @@ impl Side {
 
     /// Applies a key-value change, and checks the resulting state against the model.
     async fn change(&self, change: Change) -> Check {
-        self.retry_until_ok(async |node, options| node.change_keys(&change, options).await).await;
+        let _ = self
+            .retry_until_ok(async |node, options| node.change_keys(&change, options).await)
+            .await;
         self.check_state().await
     }
 

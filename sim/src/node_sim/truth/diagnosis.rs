@@ -82,6 +82,10 @@ impl Truth<'_> {
             (DiskLow, Some(member)) => has_fault(member.node) && was_full(member.node),
 
             // These follow from the plan's settings.
+            (DeliveryBacklog, Some(member)) => report_of(member).is_some_and(|report| {
+                let capacity = self.plan.settings.outbox_capacity;
+                report.deliveries.iter().any(|delivery| delivery.pending > capacity)
+            }),
             (FaultTolerance | StoreFull | DistantLeader | UpgradeHeldBack | DeliveryStalled, _) => {
                 true
             }

@@ -4,19 +4,23 @@
 //! [`History`] has the invariants.
 
 use super::clients::{NodeClient, tolerate};
-use crate::node_sim::checkers::events::{AT_LEAST_ONCE, History, IN_ORDER};
+use crate::node_sim::checkers::events::{AT_LEAST_ONCE, History, IN_ORDER, REAL_GAPS};
 use crate::node_sim::context::RunState;
 use crate::node_sim::context::conditions::setting;
-use crate::node_sim::context::findings::{ensure, report};
+use crate::node_sim::context::disturbances::Disturbances;
+use crate::node_sim::context::findings::{count_event, ensure, report};
 use crate::node_sim::world::member::{Member, configured};
 use crate::node_sim::world::receiver;
 use crate::node_sim::world::register::{Change, Command, Register};
-use crate::node_sim::world::requests::request;
+use crate::node_sim::world::requests::{may_time_out, request};
 use holm_runtime::Node;
+use holm_runtime::handle::NodeInternals;
+use holm_state::outbox::read::{GapCause, keeps_pending};
 use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
 
+const OUTAGES: &str = "subscribers learn of outages";
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 #[derive(Default)]
@@ -58,23 +62,64 @@ async fn follow(
         return position;
     };
 
+    let mut outage = OutageCheck::new(node);
     while proceeds(position) {
         match timeout(patience, request!(patient node, events.next())).await {
             Ok(Some(Ok(event))) => {
                 History::with(|history| history.check_event(position, &event));
                 position = event.position;
             }
+            Ok(Some(Err(gap))) if gap.cause == GapCause::Outage => outage.on_report(node),
             Ok(Some(Err(gap))) => {
                 History::with(|history| history.check_gap(position, gap));
                 position = gap.resumes_after;
             }
             Ok(None) => break,
-            Err(_) => {}
+            Err(_) => outage.on_silence(node),
         }
     }
 
     Consumers::with(|consumers| consumers.positions.insert(client, position));
     position
+}
+
+/// Checks that one subscription reports the outages of its member, and only those.
+struct OutageCheck {
+    started_at: Instant,
+    /// The member's changes of leader and its timeout, if it had no leader at that time, and the
+    /// outage is yet to be reported.
+    unreported: Option<(u64, Duration)>,
+}
+
+impl OutageCheck {
+    fn new(node: &Node<Register>) -> Self {
+        Self { started_at: Instant::now(), unreported: Self::outage_of(node) }
+    }
+
+    fn outage_of(node: &Node<Register>) -> Option<(u64, Duration)> {
+        let status = node.status_now();
+        let has_outage = status.leader.is_none() && status.stopped.is_none();
+        has_outage.then(|| (node.metrics().leader_changes, node.handle().default_timeout()))
+    }
+
+    fn on_report(&mut self, node: &Node<Register>) {
+        count_event("outages reported to subscribers");
+        self.unreported = None;
+
+        let age = self.started_at.elapsed();
+        let has_cause = age >= node.handle().request_timeout()
+            && may_time_out(&Disturbances::of_run(), node.id(), age);
+        ensure(has_cause, REAL_GAPS, || format!("member {} reports an outage wrongly", node.id()));
+    }
+
+    fn on_silence(&self, node: &Node<Register>) {
+        let Some((_, limit)) = self.unreported else { return };
+        let is_overdue =
+            Self::outage_of(node) == self.unreported && self.started_at.elapsed() > 2 * limit;
+        ensure(!is_overdue, OUTAGES, || {
+            format!("member {} has no leader, but does not tell its subscriber", node.id())
+        });
+    }
 }
 
 /// Checks that the receiver and all subscribers reach the newest event.
@@ -86,6 +131,7 @@ pub(super) async fn check_at_end(members: &[Member]) {
         return report!(AT_LEAST_ONCE, "no pending event is delivered for {limit:?}");
     };
     History::with(|history| history.check_delivered(history.last_position()));
+    check_events_are_kept(&node, limit).await;
 
     for client in Consumers::with(|consumers| consumers.positions.clone()).into_keys() {
         let deadline = Instant::now() + limit;
@@ -98,6 +144,18 @@ pub(super) async fn check_at_end(members: &[Member]) {
         ensure(Instant::now() < deadline, IN_ORDER, || {
             format!("client {client} does not reach event {last}")
         });
+    }
+}
+
+/// Checks that the delivery has made the outbox keep its events, as all members now support that.
+async fn check_events_are_kept(node: &Node<Register>, limit: Duration) {
+    // The delivery tries again after at most 10 s.
+    let deadline = Instant::now() + limit + Duration::from_secs(10);
+    while request!(idempotent node.read(|state| keeps_pending(state.outbox()))).await == Ok(false) {
+        if Instant::now() > deadline {
+            return report!(AT_LEAST_ONCE, "the outbox would still drop undelivered events");
+        }
+        sleep(POLL_INTERVAL).await;
     }
 }
 

@@ -113,7 +113,7 @@ async fn check_eviction(seed: u64) -> Result<(), Failure> {
         node.propose_batch_with(vec![Command::Add { name: "sum".into(), by: 1 }; count], options)
     };
     let small = add(SMALL_KEY, SMALL_BATCH).await?;
-    add(LARGE_KEY, LARGE_BATCH).await?;
+    let _ = add(LARGE_KEY, LARGE_BATCH).await?;
 
     // A full cache refuses further idempotency keys.
     let mut key = LARGE_KEY + 1;
@@ -197,6 +197,8 @@ async fn check_items(
     let unused = tickets.issue(Duration::from_millis(ticket), b"").await?.reveal();
     let used = tickets.issue(Duration::from_millis(1_000), b"").await?.reveal();
     tickets.consume(&used, b"ada").await?;
+    let lasting = tickets.issue(Duration::from_millis(2 * TICKET_RETRY_MS), b"").await?.reveal();
+    tickets.consume(&lasting, b"ada").await?;
 
     let keyed = ProposeOptions { key: Some("key".into()), timeout: None };
     let add = |by| node.propose_with(Command::Add { name: "sum".into(), by }, keyed.clone());
@@ -217,8 +219,8 @@ async fn check_items(
         if let Ok(opened) = open(&resealed) {
             resealed = sealer.reseal(&opened)?;
         }
-        let is_late_use = age >= ticket && tickets.consume(&unused, b"").await.is_ok();
-        let is_other_use = node.tickets("other").consume(&unused, b"").await.is_ok();
+        let is_late_use = age >= ticket && tickets.consume(&unused, b"bob").await.is_ok();
+        let is_other_use = node.tickets("other").consume(&unused, b"bob").await.is_ok();
 
         // An item with a lifetime of 0 must never be valid.
         for (item, lifetime, is_valid) in [
@@ -231,6 +233,11 @@ async fn check_items(
             ("a retiring session key", grace, has_key(active - 1, KeyState::Retiring)),
             ("a ticket", ticket, is_late_use || tickets.count_valid().await? == 1),
             ("a ticket's retry", TICKET_RETRY_MS, tickets.consume(&used, b"ada").await.is_ok()),
+            (
+                "a lasting ticket's retry",
+                TICKET_RETRY_MS,
+                tickets.consume(&lasting, b"ada").await.is_ok(),
+            ),
             ("an idempotency key", retention, add(1).await? == first),
             ("another command's idempotency key", 0, add(2).await != Err(Error::KeyReused)),
         ] {

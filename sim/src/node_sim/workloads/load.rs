@@ -108,7 +108,7 @@ impl Request {
                     request!(patient node.propose(command)),
                 )
                 .await;
-                result.map_err(|error| describe("write", error))?;
+                let _ = result.map_err(|error| describe("write", error))?;
             }
         }
 

@@ -3,6 +3,7 @@
 use super::register::Register;
 use super::requests::request;
 use crate::node_sim::checkers::system_model::check_change;
+use holm_runtime::handle::NodeInternals;
 use holm_runtime::members::{Change, MembershipError};
 use holm_runtime::store::Store;
 use holm_runtime::{Index, Node, Status};
@@ -29,7 +30,7 @@ pub(crate) use with_node;
 
 impl AnyNode {
     pub(crate) fn status(&self) -> watch::Receiver<Status> {
-        with_node!(self, node => node.status())
+        with_node!(self, node => node.handle().status())
     }
 
     pub(crate) async fn transfer(&self, to: Option<u64>) -> Result<u64, MembershipError> {

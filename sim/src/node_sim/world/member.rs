@@ -25,6 +25,7 @@ use crate::node_sim::context::findings::count_event;
 use crate::node_sim::context::{activity, builds, configurations, limits};
 use crate::node_sim::schedule::{Plan, Scenario, Settings, streams};
 use holm_runtime::VerifyLog;
+use holm_runtime::handle::NodeInternals;
 use holm_runtime::members::{NewMember, StorageKind};
 use holm_runtime::store::Store;
 use holm_runtime::topology::Topology;
@@ -279,7 +280,9 @@ impl Member {
     /// Returns whether `node` belongs to the member's current process and has not stopped.
     pub(crate) fn is_running(&self, node: &Node<Register>) -> bool {
         // Two handles belong to the same node if they share its status channel.
-        let is_same_node = |running: Node<Register>| running.status().same_channel(&node.status());
+        let is_same_node = |running: Node<Register>| {
+            running.handle().status().same_channel(&node.handle().status())
+        };
         self.running().is_some_and(is_same_node) && node.status().borrow().stopped.is_none()
     }
 

@@ -181,7 +181,7 @@ async fn back_up(plan: &Plan, log_millis: u64) -> Result<Origin, Box<dyn Error>>
     let publish = || node.propose(Command::new(0, 0, 0, Change::Publish(count)));
     let restored = publish().await?.reply;
     let backup = node.backup(ReadOptions::default()).await?;
-    publish().await?;
+    let _ = publish().await?;
     History::with(|history| history.record_restore(restored));
 
     node.shutdown().await;

@@ -7,7 +7,7 @@ use super::application::Callback;
 use super::database::Connection;
 use crate::checkers::linearizable::OperationKind;
 use crate::common::excuse::Excuse;
-use crate::node_sim::checkers::events::History;
+use crate::node_sim::checkers::events::{History, check_push};
 use crate::node_sim::checkers::outcomes;
 use crate::node_sim::checkers::outcomes::CommandId;
 use crate::node_sim::context::builds::Build;
@@ -186,7 +186,10 @@ impl Register {
             if self.outbox.is_full() && setting(|settings| settings.outbox_rejects) {
                 break;
             }
+
+            let pending = self.outbox.pending();
             let position = self.outbox.push(value);
+            check_push(&self.outbox, pending);
             History::with(|history| history.record_push(position, value));
         }
         self.outbox.last_position()
@@ -380,7 +383,11 @@ impl StateMachine for Register {
     fn on_new_epoch(&mut self, min_revision: u64) {
         self.enter(Callback::OnNewEpoch(min_revision));
         self.latest.raise_revision(min_revision);
-        self.outbox.on_new_epoch(min_revision);
+
+        // A program may forget this call.
+        if setting(|settings| settings.seed).is_multiple_of(2) {
+            self.outbox.on_new_epoch(min_revision);
+        }
     }
 
     fn due(&self) -> Option<Duration> {

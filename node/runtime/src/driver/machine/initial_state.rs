@@ -48,12 +48,7 @@ impl StoredCopy<'_> {
         bug!(EditedInitialStateUsed => return Ok((stored.contents, false)));
 
         if stored.contents.hash != given.hash {
-            replica.replace_initial(&stored.snapshot).map_err(|error| {
-                ReplicaError::Mismatch(format!(
-                    "the stored initial state can't be decoded ({error}); start the build that \
-                     wrote it, and mark new fields with `Since`"
-                ))
-            })?;
+            replica.replace_initial(&stored.snapshot)?;
         }
         Ok((stored.contents, false))
     }

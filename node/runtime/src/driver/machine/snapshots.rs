@@ -55,8 +55,6 @@ pub(crate) struct SnapshotManager {
     is_verifying: bool,
     save_state: SaveState,
     pub(super) failures: SaveFailures,
-    /// The state version of this process's last snapshot, if that omitted the fields of later ones.
-    partial_version: Option<u32>,
     /// Chunks from the leader that wait to be written. The Raft core bounds their number.
     incoming: Vec<Chunk>,
     store: StoreJob,
@@ -163,7 +161,6 @@ impl SnapshotManager {
             is_verifying: false,
             save_state: SaveState::Idle,
             failures: SaveFailures::default(),
-            partial_version: None,
             incoming: Vec::new(),
             store: StoreJob::Idle,
             unstored_index: None,
@@ -351,8 +348,6 @@ impl SnapshotManager {
 
         let meta = self.meta_at(cx, log, last)?;
         self.save_state = SaveState::Busy(meta.last, bytes);
-        self.partial_version = Some(cx.system.version())
-            .filter(|version| !self.has_database && *version < cx.capabilities.own.version);
         // The applier responds with a point-in-time copy of the state, which is then saved.
         applier.freeze(meta);
         Ok(())
@@ -391,10 +386,7 @@ impl SnapshotManager {
         // Only a successful snapshot ends a problem, even if the failed one was merely requested.
         let has_problem = self.failures.problem.is_some();
 
-        // A field that was set before its version exists only in memory until the next snapshot.
-        let is_outdated = self.partial_version.is_some_and(|version| version < cx.system.version());
-
-        let needs_later_snapshot = needs_later_snapshot || has_problem || is_outdated;
+        let needs_later_snapshot = needs_later_snapshot || has_problem;
         let is_needed = (new_entries > 0 && needs_later_snapshot) || self.newest_has_image();
 
         let is_backing_off = !self.failures.retry.is_due(cx);

@@ -100,7 +100,12 @@ impl StateMonitor {
         let snapshot_problem =
             snapshot_error.map(|reason| StateProblem::CannotSnapshot(reason.into()));
         let problem = cx.problem.clone().or_else(|| self.divergence.clone()).or(snapshot_problem);
+        let is_overdue = cx.system.is_overdue.load(Ordering::Relaxed);
+        let problem = problem.or(is_overdue.then_some(StateProblem::Overdue));
         if problem != self.published {
+            if problem == Some(StateProblem::Overdue) {
+                tracing::error!(node = cx.config.node, "{}", StateProblem::Overdue);
+            }
             cx.report.write().set_state_problem(problem.clone());
             self.published = problem;
         }

@@ -6,6 +6,7 @@ use super::health_log::HealthLog;
 use super::write_monitor::{WriteProblemLog, write_health};
 use crate::cluster::member_info::{MemberInfo, epoch_of, public_epoch};
 use crate::cluster::members::{IncarnationNumber, Member, Members, StorageKind};
+use crate::cluster::problem::StateProblem;
 use crate::cluster::topology;
 use crate::config::security::Security;
 use crate::config::stop::Stop;
@@ -22,7 +23,7 @@ use crate::driver::requests::Requests;
 use crate::health::error_cause::{ErrorCause, MemberCause, describe_too_old};
 use crate::health::report::MemberReport;
 use crate::health::route::Route;
-use crate::health::status::{LinksStatus, MemberStatus, Role, Status};
+use crate::health::status::{DiskState, LinksStatus, MemberStatus, Role, Status};
 use crate::messages::control::Overview;
 use crate::messages::status::encode_report;
 use crate::storage::alarm::Alarm;
@@ -195,6 +196,11 @@ impl Reporter {
             self.health_log.observe(&status, &view.wiped_members(cx), now);
             self.write_problem_log.observe(status.node, status.disk, writes, now);
         }
+
+        let can_apply = status.disk.state == DiskState::Ok
+            && status.role() != Role::Diverged
+            && !cx.problem.as_ref().is_some_and(StateProblem::blocks_requests);
+        cx.system.set_outage(leader.is_none() || !can_apply);
 
         let witness = witness_status(cx, overview, situation.as_ref());
         self.send_status(cx, status, |report| {

@@ -4,7 +4,9 @@
 #[cfg(test)]
 mod tests;
 
-use crate::cluster::capabilities::{Capabilities, Capability, MemberSupport, Presence, Survey};
+use crate::cluster::capabilities::{
+    Capabilities, Capability, LEVEL_5, MemberSupport, Presence, Survey,
+};
 use crate::cluster::error::Error;
 use crate::driver::DriverRequest;
 use crate::handle::{Deadline, Handle, WeakHandle, Write};
@@ -12,6 +14,7 @@ use crate::health::status::Status;
 use crate::state::envelope::{Body, Dedup};
 use holm_raft_core::bug;
 use holm_state::extension::Extension;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 /// The time for which the first use of a feature waits for a member that may be connecting, unless
@@ -49,6 +52,20 @@ impl Handle {
             }
             Capability::Protocol(_) => Error::OldMember { node },
         })
+    }
+
+    /// Returns whether the cluster may use protocol level 5, for a request that also works without
+    /// it. Such a request locks out no member that is known to run 0.1.6, not even an absent one.
+    pub(crate) async fn may_use_level_5(&self, deadline: &Deadline) -> Result<bool, Error> {
+        if self.system.has_older_release.load(Ordering::Relaxed) {
+            return Ok(self.system.in_use().includes(LEVEL_5));
+        }
+
+        match self.require(LEVEL_5, deadline).await {
+            Ok(_) => Ok(true),
+            Err(Error::OldMember { .. }) => Ok(false),
+            Err(error) => Err(error),
+        }
     }
 
     /// Decides whether the cluster may use `needed`, after waiting for the members whose response

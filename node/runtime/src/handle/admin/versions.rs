@@ -127,7 +127,7 @@ impl Handle {
     /// Raises the version, unless it is already as high.
     pub(crate) async fn propose_version(&self, version: u32) -> Result<(), Error> {
         if version > self.system.version() {
-            self.propose_system(&Command::RaiseVersion(version)).await?;
+            let _ = self.propose_system(&Command::RaiseVersion(version)).await?;
         }
         Ok(())
     }

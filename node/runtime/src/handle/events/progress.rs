@@ -23,12 +23,13 @@ impl Progress {
     }
 
     /// Records the number of pending events. The first of them starts a wait.
-    pub(super) fn set_pending(&self, pending: usize) {
+    pub(super) fn set_pending(&self, pending: usize, capacity: usize) {
         self.update(|delivery, waiting_since| {
             if delivery.pending == 0 {
                 *waiting_since = Instant::now();
             }
             delivery.pending = pending as u64;
+            delivery.capacity = capacity as u64;
         });
     }
 

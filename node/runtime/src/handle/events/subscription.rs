@@ -6,7 +6,7 @@ use crate::handle::{Handle, RETRY_PAUSE, WeakHandle};
 use crate::{ReadOptions, StateMachine, Watch};
 use holm_raft_core::bug;
 use holm_state::Outbox;
-use holm_state::outbox::read::{Event, Gap, GapCause, highest_position, next_after};
+use holm_state::outbox::read::{Event, Gap, GapCause, highest_position, next_after, outage_at};
 use std::fmt;
 use std::future::poll_fn;
 use std::pin::Pin;
@@ -25,6 +25,8 @@ pub struct Subscription<S: StateMachine, E> {
     watch: Watch<S, Outbox<E>>,
     position: u64,
     phase: Phase<E>,
+    /// Completes when the member's next outage is to be reported.
+    outage: Pin<Box<dyn Future<Output = ()> + Send + Sync>>,
 }
 
 enum Phase<E> {
@@ -45,7 +47,7 @@ impl<S: StateMachine, E: Clone + Send + Sync + 'static> Subscription<S, E> {
         select: impl Fn(&S) -> &Outbox<E> + Send + Sync + 'static,
         after: u64,
     ) -> Result<Self, Error> {
-        let select = outbox_selector(node, select);
+        let select = outbox_selector(select);
 
         let watched = Arc::clone(&select);
         let mut seen = None;
@@ -56,7 +58,8 @@ impl<S: StateMachine, E: Clone + Send + Sync + 'static> Subscription<S, E> {
         })?;
 
         let node = WeakHandle::downgrade(node);
-        Ok(Self { node, select, watch, position: after, phase: Phase::Watching })
+        let outage = Box::pin(wait_for_long_outage(node.clone()));
+        Ok(Self { node, select, watch, position: after, phase: Phase::Watching, outage })
     }
 
     /// Waits for the next event. Returns `None` once the member has stopped. This method is cancel
@@ -79,6 +82,26 @@ impl<S: StateMachine, E: Clone + Send + Sync + 'static> Subscription<S, E> {
 
     /// Polls for the result of [`next`](Self::next), for use in a hand-written future or stream.
     pub fn poll_next(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Event<E>, Gap>>> {
+        // The caller may have another executor, which has neither timers nor tasks.
+        let runtime = self.node.shared.runtime.clone();
+        let _runtime = runtime.enter();
+
+        if let Poll::Ready(item) = self.poll_outbox(cx) {
+            return Poll::Ready(item);
+        }
+
+        bug!(SubscriptionHidesOutage => return Poll::Pending);
+        ready!(self.outage.as_mut().poll(cx));
+
+        let node = self.node.clone();
+        self.outage = Box::pin(async move {
+            node.shared.system.wait_for_outage(false).await;
+            wait_for_long_outage(node).await;
+        });
+        Poll::Ready(Some(Err(outage_at(self.position))))
+    }
+
+    fn poll_outbox(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Event<E>, Gap>>> {
         loop {
             let is_caught_up = matches!(self.phase, Phase::CatchingUp(_));
             let outbox = match &mut self.phase {
@@ -135,6 +158,22 @@ impl<S: StateMachine, E: Clone + Send + Sync + 'static> Subscription<S, E> {
             let _ = sender.send(outbox);
         });
         Phase::CatchingUp(receiver)
+    }
+}
+
+/// Completes once the member has had an outage for a whole request timeout.
+async fn wait_for_long_outage(node: WeakHandle) {
+    let system = &node.shared.system;
+    loop {
+        system.wait_for_outage(true).await;
+
+        // The subscription of a stopped member ends instead.
+        let Some(limit) = node.upgrade().map(|node| node.default_timeout()) else {
+            return std::future::pending().await;
+        };
+        if tokio::time::timeout(limit, system.wait_for_outage(false)).await.is_err() {
+            return;
+        }
     }
 }
 

@@ -20,6 +20,7 @@ use crate::cluster::topology::{Link, Member, Topology};
 use crate::config::Config;
 use crate::driver::{DriverRequest, IncomingCall, Service};
 use crate::handle::read::{Consistency, ReadOptions};
+use crate::handle::writes::tickets::Retries;
 use crate::handle::writes::tickets::Ticket;
 use crate::handle::{Handle, WeakHandle};
 use crate::health::description::ClusterDescription;
@@ -323,7 +324,7 @@ async fn admit(
         };
     }
 
-    let payload = match tickets.consume_with_reason(ticket, &consumer).await {
+    let payload = match tickets.consume_with_reason(ticket, &consumer, Retries::UntilSpent).await {
         Ok(Ok(payload)) => payload,
         Ok(Err(reason)) => return JoinResponse::Refused(ticket_refusal_message(reason).into()),
         Err(error) => return JoinResponse::Later(error.to_string()),

@@ -30,7 +30,7 @@ async fn store_at_80_percent_warns_once_until_it_shrinks() {
     let cluster = Cluster::<Store>::new(1).with_options(|_, node| node.store_bytes_max(1 << 20));
     let node = cluster.started().await.take(1);
     let put = Command::Put { key: "key".into(), value: vec![0; 10_000].into(), expect: None };
-    node.propose(put).await.unwrap();
+    let _ = node.propose(put).await.unwrap();
     sleep(PERIOD).await;
 
     let steps = [(79, 0, 0), (80, 1, 0), (75, 1, 0), (90, 1, 0), (74, 1, 1), (80, 2, 1)];
@@ -55,7 +55,7 @@ async fn active_witness_warns_once_until_voter_returns() {
     assert_eq!(lines(), [0, 0]);
 
     cluster.isolate(follower);
-    cluster[leader].propose(1).await.unwrap();
+    let _ = cluster[leader].propose(1).await.unwrap();
     sleep(PERIOD).await;
     assert_eq!(lines(), [1, 0]);
 

@@ -69,6 +69,10 @@ pub enum TicketError {
         /// The requested TTL.
         ttl: Duration,
     },
+    /// The consumer's id is empty, as from a missing header, so all such callers would count as one
+    /// consumer. The ticket is unused.
+    #[error("the consumer's id is empty; pass a random id for each request")]
+    NoConsumer,
     /// The proposal failed, or an argument is too large.
     #[error(transparent)]
     Node(#[from] Error),
@@ -92,6 +96,15 @@ pub(crate) enum CreateOutcome {
     Created,
     /// A ticket with this name already exists.
     NameTaken,
+}
+
+/// For how long the consumer of a ticket can repeat its call.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Retries {
+    /// For 10 minutes.
+    Limited,
+    /// Until the ticket is [spent](Tickets::spend) or dropped, so that a join can be resumed.
+    UntilSpent,
 }
 
 /// The maximum number of attempts to issue a ticket. Each attempt carries a deadline that is based
@@ -203,21 +216,24 @@ impl<S: StateMachine> Tickets<S> {
         Err(TicketError::Node(deadline.unavailable()))
     }
 
-    /// Consumes a ticket and returns its payload. `consumer` is an id of 1 to 64 bytes. For at
-    /// least 10 minutes, the same consumer can repeat the call and receives the same payload. Any
-    /// other consumer is refused.
+    /// Consumes a ticket and returns its payload. `consumer` is an id of 1 to 64 bytes for this
+    /// attempt, such as a random number. For 10 minutes, a call with the same id counts as a retry,
+    /// and receives the same payload. Any other call is refused.
     ///
     /// Dropping the future does not cancel the operation.
     ///
     /// # Errors
-    /// [`TicketError::Refused`], or an error of [`Node::propose`]. After the latter, the ticket may
-    /// or may not be consumed, and the same consumer can retry.
+    /// [`TicketError::Refused`], [`TicketError::NoConsumer`], or an error of [`Node::propose`].
+    /// After the latter, the ticket may or may not be consumed, and the same consumer can retry.
     pub async fn consume(&self, text: &str, consumer: &[u8]) -> Result<Vec<u8>, TicketError> {
-        bug!(RefusedTicketBlamesTtl => {
-            let result = self.consume_with_reason(text, consumer).await?;
-            return result.map_err(|_| TicketError::Lifetime { ttl: Duration::ZERO });
-        });
-        self.consume_with_reason(text, consumer).await?.map_err(|_| TicketError::Refused)
+        if consumer.is_empty() {
+            return Err(TicketError::NoConsumer);
+        }
+
+        let result = self.consume_with_reason(text, consumer, Retries::Limited).await?;
+        bug!(RefusedTicketBlamesTtl =>
+            return result.map_err(|_| TicketError::Lifetime { ttl: Duration::ZERO }));
+        result.map_err(|_| TicketError::Refused)
     }
 
     /// Like [`consume`](Self::consume), but returns the reason for a refusal. The reason must not
@@ -226,30 +242,40 @@ impl<S: StateMachine> Tickets<S> {
         &self,
         text: &str,
         consumer: &[u8],
+        retries: Retries,
     ) -> Result<Result<Vec<u8>, RejectReason>, TicketError> {
         check_size("a ticket's consumer", consumer.len(), Self::CONSUMER_BYTES_MAX)?;
         let Ok(ticket) = text.parse::<Ticket>() else {
             return Ok(Err(self.count_refusal(RejectReason::Unknown)));
         };
 
+        let name = ticket.name();
         let deadline = self.deadline();
-        self.withdraw_if_outage_expired(ticket.name(), deadline).await?;
+        self.end_if_outage_expired(name, consumer, retries, deadline).await?;
 
         let purpose = self.purpose.clone();
         let consumer = consumer.to_vec();
-        let consume = Command::Consume { name: ticket.name(), purpose, consumer };
-        match self.propose(consume, deadline).await? {
+        let handle = &self.node.handle;
+        let command = if retries == Retries::Limited && handle.may_use_level_5(&deadline).await? {
+            Command::Redeem { name, purpose, consumer }
+        } else {
+            Command::Consume { name, purpose, consumer }
+        };
+
+        match self.propose(command, deadline).await? {
             Reply::Consumed { payload } => Ok(Ok(payload)),
             Reply::Refused(reason) => Ok(Err(self.count_refusal(reason))),
             other => unreachable!("unexpected reply to consuming a ticket: {other:?}"),
         }
     }
 
-    /// Withdraws a ticket that is valid in log time only because the cluster has had an outage. All
-    /// members then refuse it as expired, and no clock takes part in applying a command.
-    async fn withdraw_if_outage_expired(
+    /// Withdraws or spends a ticket that is valid in log time only because the cluster has had an
+    /// outage. All members then refuse it, and no clock takes part in applying a command.
+    async fn end_if_outage_expired(
         &self,
         name: TicketHash,
+        consumer: &[u8],
+        retries: Retries,
         deadline: Deadline,
     ) -> Result<(), Error> {
         let handle = &self.node.handle;
@@ -258,9 +284,16 @@ impl<S: StateMachine> Tickets<S> {
         }
 
         bug!(TicketOutlastsOutage => return Ok(()));
-        if handle.system.has_outage_expired(&name) {
-            self.propose(Command::Withdraw { name, purpose: self.purpose.clone() }, deadline)
-                .await?;
+        if !handle.system.has_outage_expired(&name) {
+            return Ok(());
+        }
+
+        let purpose = self.purpose.clone();
+        if !handle.system.with_state(|state, _| state.tickets.is_consumed(&name)) {
+            self.propose(Command::Withdraw { name, purpose }, deadline).await?;
+        } else if retries == Retries::Limited {
+            let consumer = consumer.to_vec();
+            self.propose(Command::Spend { name, purpose, consumer }, deadline).await?;
         }
         Ok(())
     }

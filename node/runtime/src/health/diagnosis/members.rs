@@ -27,6 +27,7 @@ impl Cluster<'_> {
         problems.extend(self.find_disk_problem(status));
         problems.extend(capacity::find_low_disk(self.reports[&id]));
         problems.extend(deliveries::find_stalled(self.reports[&id]));
+        problems.extend(deliveries::find_backlogs(self.reports[&id]));
 
         // The error in a member's own row is the problem of its state machine.
         if let Some(error) = last_error(status, id) {

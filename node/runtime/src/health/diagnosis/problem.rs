@@ -196,6 +196,8 @@ pub enum ProblemCode {
     Endpoint,
     /// Several directories hold a member's data.
     DuplicateData,
+    /// The leader's undelivered events exceed the capacity of their outbox.
+    DeliveryBacklog,
 }
 
 impl fmt::Display for Verdict {

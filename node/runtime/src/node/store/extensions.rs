@@ -135,7 +135,7 @@ mod tests {
         let terms =
             holm_store::courier_state::policy::Policy::new(holm_transport::PublicKey([1; 32]));
         let add = Step::Add { name: "other".into(), terms, drawn: 1, replace: false };
-        node.courier(&add, None, ProposeOptions::default()).await.unwrap();
+        let _ = node.courier(&add, None, ProposeOptions::default()).await.unwrap();
 
         // A restore gives the retry another epoch.
         for (epoch, key, number) in [(5, "a", 1), (6, "a", 1), (6, "b", 2)] {

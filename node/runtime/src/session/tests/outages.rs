@@ -29,7 +29,7 @@ impl Credentials {
     /// Returns whether a member accepts the session and the ticket.
     async fn present(&self, cluster: &Cluster<Store>, id: u64) -> [bool; 2] {
         let opened = sessions(&cluster[id]).await.opener().open::<()>(&self.token).await;
-        let consumed = cluster[id].tickets("login").consume(&self.ticket, b"").await;
+        let consumed = cluster[id].tickets("login").consume(&self.ticket, b"browser").await;
         assert!(matches!(consumed, Ok(_) | Err(TicketError::Refused)), "{consumed:?}");
         [opened.is_ok(), consumed.is_ok()]
     }
@@ -66,6 +66,18 @@ async fn credentials_age_by_the_outages_since_their_issue() {
     }
     assert_eq!(all[0].present(&cluster, 2).await, [false; 2]);
     assert_eq!(all[1].present(&cluster, 3).await, [true; 2]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn retries_of_a_ticket_age_only_by_the_outages_since_its_use() {
+    let mut cluster = start(3).await;
+    let credentials = Credentials::issue(&cluster).await;
+    switch_off(&mut cluster, HOUR).await;
+    assert_eq!(credentials.present(&cluster, 1).await, [true; 2]);
+    assert_eq!(credentials.present(&cluster, 2).await, [true; 2], "a retry");
+
+    switch_off(&mut cluster, HOUR).await;
+    assert_eq!(credentials.present(&cluster, 3).await, [true, false]);
 }
 
 #[tokio::test(start_paused = true)]

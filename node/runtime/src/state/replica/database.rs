@@ -65,6 +65,7 @@ use holm_state::compression::Compressor;
 use holm_state::durable::receipts::{Ledger, Owner};
 use holm_state::durable::spool::{Spool, remove_leftovers};
 use holm_state::durable::{AnyView, Database, ViewUse};
+use holm_state::expiry::check_due;
 use holm_state::machine::{StateMachine, StateResult};
 use holm_state::{codec, compression};
 use holm_wal::Disk;
@@ -108,8 +109,16 @@ impl<S: StateMachine> Replica<S> {
         snapshot: Option<(&[u8], Index, LogTime)>,
     ) -> Result<Option<EntryId>, ReplicaError> {
         self.read_receipts(home)?;
+        if !self.is_durable() {
+            check_due(&self.state).map_err(|_| ReplicaError::MissingDue)?;
+        }
 
         match (snapshot, &self.database) {
+            (Some((bytes, index, time)), None) if S::STATE_VERSION > 0 => {
+                let initial = self.state.snapshot();
+                self.restore(bytes, index, time)?;
+                Self::check_replacement(&initial, self.system.version())?;
+            }
             (Some((bytes, index, time)), _) => self.restore(bytes, index, time)?,
             // Verify now that the state's snapshots can be decoded. Otherwise the log could be
             // compacted behind an unreadable snapshot, and the state would be lost.

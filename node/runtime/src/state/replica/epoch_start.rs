@@ -45,6 +45,8 @@ pub(crate) struct EpochStart {
     /// writes the bytes.
     base_rest: Option<(u64, WriteRest)>,
     commands: Vec<Record<Bytes>>,
+    /// Whether the state is known to be the built-in store.
+    is_store: bool,
 }
 
 type WriteRest = Box<dyn Fn(&mut dyn Write) -> io::Result<()> + Send + Sync>;
@@ -80,7 +82,7 @@ impl EpochStart {
         let commands = commands
             .map(|Entry { id, time, data, .. }| Record { index: id.index, time, data })
             .collect();
-        Self { base, base_rest: None, commands }
+        Self { base, base_rest: None, commands, is_store: false }
     }
 
     pub(crate) const fn has_base(&self) -> bool {
@@ -99,27 +101,44 @@ impl EpochStart {
         Self { base_rest: Some((length, write)), ..self }
     }
 
-    /// Appends commands that drop all one-time tickets, because the history that a restore or
-    /// recovery has lost may have consumed them. `start` is the metadata of this snapshot.
+    /// Declares that the state is the built-in store, which has no outbox or table.
+    pub(crate) fn of_store(self) -> Self {
+        Self { is_store: true, ..self }
+    }
+
+    /// Appends the commands that start the new epoch. `start` is the metadata of this snapshot.
+    pub(crate) fn starting_at(mut self, start: &SnapshotMeta) -> Self {
+        self.drop_tickets(start);
+
+        // 0.1.6 can't decode this command, and a recovered store may still have such members.
+        if !self.is_store {
+            self.push(&system::Command::RaiseEpochFloor, start.last.index, start.time);
+        }
+        self
+    }
+
+    /// Drops all one-time tickets, because the history that a restore or recovery has lost may have
+    /// consumed them.
     ///
-    /// Members of all versions must load the same state, so this uses an existing command. Any
-    /// ticket command drops the tickets that have expired by its time. The first one has the
+    /// Any ticket command drops the tickets that have expired by its time. The first one has the
     /// highest time, and the second one restores the true time.
-    pub(crate) fn without_tickets(mut self, start: &SnapshotMeta) -> Self {
-        bug!(RestoreKeepsTickets => return self);
+    fn drop_tickets(&mut self, start: &SnapshotMeta) {
+        bug!(RestoreKeepsTickets => return);
 
         // Withdrawing a ticket that does not exist has no other effect.
         let name = tickets::TicketHash(Default::default());
         let withdrawal = tickets::Command::Withdraw { name, purpose: Vec::new() };
-        let body = Body::System(system::Command::Ticket(withdrawal).encode());
+        let withdrawal = system::Command::Ticket(withdrawal);
+        self.push(&withdrawal, start.last.index, LogTime(u64::MAX));
+        self.push(&withdrawal, start.last.index, start.time);
+    }
+
+    fn push(&mut self, command: &system::Command, index: Index, time: LogTime) {
+        let body = Body::System(command.encode());
         let dedup = Dedup::Idempotent;
         let envelope =
             Envelope { boot: Boot(0), number: RequestNumber(0), revocations: 0, dedup, body };
-        let data = envelope.encode();
-
-        let record = |time| Record { index: start.last.index, time, data: data.clone() };
-        self.commands.extend([LogTime(u64::MAX), start.time].map(record));
-        self
+        self.commands.push(Record { index, time, data: envelope.encode() });
     }
 
     fn rest_bytes(&self) -> u64 {
@@ -218,13 +237,7 @@ impl<S: StateMachine> Replica<S> {
 
         // A database may have entered the epoch before a restart.
         if !self.is_stored(index) {
-            match self.transaction()? {
-                Some(database) => {
-                    let result = database.0.on_new_epoch(floor);
-                    result.map_err(ReplicaError::database("on_new_epoch"))?;
-                }
-                None => self.state.on_new_epoch(floor),
-            }
+            self.context.run(|| self.call_on_new_epoch(floor))?;
         }
 
         // Copy Holm's system state, give all claims (leases on keys) the new token, and install the
@@ -236,6 +249,14 @@ impl<S: StateMachine> Replica<S> {
         self.system.restore(system, index, time);
 
         self.end_batch(EntryId::new(Term(0), index), time)
+    }
+
+    fn call_on_new_epoch(&mut self, floor: u64) -> Result<(), ReplicaError> {
+        let Some(database) = self.transaction()? else {
+            self.state.on_new_epoch(floor);
+            return Ok(());
+        };
+        database.0.on_new_epoch(floor).map_err(ReplicaError::database("on_new_epoch"))
     }
 }
 
@@ -326,7 +347,7 @@ mod tests {
         let mut bytes = Vec::new();
         let last = EntryId::new(Term(2), Index(100));
         let meta = SnapshotMeta { last, ..SnapshotMeta::default() };
-        let start = EpochStart::new(None, Vec::new()).without_tickets(&meta);
+        let start = EpochStart::new(None, Vec::new()).starting_at(&meta);
         start.write(&mut bytes).unwrap();
         replica.restore(&bytes, Index(100), LogTime(5)).unwrap();
         let after = replica.system.with_state(|state, at| (state.tickets.count(), at.time));

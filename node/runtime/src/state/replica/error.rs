@@ -2,6 +2,7 @@
 
 use crate::config::stop::Stop;
 use holm_raft_core::Index;
+use holm_state::expiry::MISSING_DUE;
 
 /// The reason why a replica cannot continue. The error stops the member, because continuing would
 /// make its state silently diverge from its peers.
@@ -34,6 +35,15 @@ pub(crate) enum ReplicaError {
          \"{executable:08x}\" to `ACCEPTED_CHANGES`"
     )]
     OtherState { index: Index, executable: u32 },
+    #[error(
+        "the stored initial state can't be decoded ({reason}); start the build that wrote it, and \
+         mark new fields with `Since`"
+    )]
+    StoredInitial { reason: String },
+    #[error("the initial state counts only for a new cluster, so {reason}")]
+    InitialField { reason: String },
+    #[error("{MISSING_DUE}")]
+    MissingDue,
     /// A method of a durable state machine has failed.
     #[error("the database failed in `{method}` ({reason}); check the database, then restart")]
     Database { method: &'static str, reason: String },
@@ -80,7 +90,9 @@ impl From<ReplicaError> for Stop {
     fn from(error: ReplicaError) -> Self {
         let message = error.to_string();
         match error {
-            ReplicaError::TooOld { .. } | ReplicaError::OtherState { .. } => Self::Refused(message),
+            ReplicaError::TooOld { .. }
+            | ReplicaError::OtherState { .. }
+            | ReplicaError::MissingDue => Self::Refused(message),
             ReplicaError::Database { .. }
             | ReplicaError::Upgrade { .. }
             | ReplicaError::Lost(_)

@@ -38,6 +38,8 @@ pub(crate) struct Frozen<T> {
     supported_version: u32,
     /// [`restore_and_copy`] for the state machine.
     restore: fn(T) -> T,
+    /// [`upgrade_and_copy`] for the state machine, unless the snapshot may omit a set field.
+    pub(super) upgrade: Option<fn(T, u32) -> T>,
     version: u8,
 }
 
@@ -92,6 +94,15 @@ impl<T: Serialize + DeserializeOwned + Send + 'static> Frozen<T> {
         // No test of the application's own shows that Holm omits a field above its version.
         if !needs_check && highest_version > self.supported_version {
             self.expected().round_trip(&self.state, self.restore).map_err(to_error)?;
+        }
+
+        let version = self.own.system.version;
+        if let Some(upgrade) = self.upgrade
+            && version < highest_version
+            && highest_version <= self.supported_version
+        {
+            let upgrade = |state| upgrade(state, version);
+            codec::check_upgrade_keeps_fields(&self.state, version, upgrade).map_err(to_error)?;
         }
 
         // The counter has discarded its buffer if the size limit was exceeded.
@@ -178,6 +189,18 @@ pub(crate) fn restore_and_copy<S: StateMachine>(snapshot: S::Snapshot) -> S::Sna
     S::restore(snapshot).snapshot()
 }
 
+/// Returns the snapshot of a member that has loaded `snapshot` at `version`, and then upgraded it.
+pub(super) fn upgrade_and_copy<S: StateMachine>(
+    snapshot: S::Snapshot,
+    version: u32,
+) -> S::Snapshot {
+    let mut state = S::restore(snapshot);
+    for previous in version..S::STATE_VERSION {
+        state.on_upgrade(previous + 1);
+    }
+    state.snapshot()
+}
+
 /// Returns the uncompressed size of an encoded snapshot, as stored in its header.
 pub(crate) fn uncompressed_bytes(frozen: &[u8]) -> u64 {
     let length = frozen.get(1..HEADER_BYTES).and_then(|bytes| bytes.try_into().ok());
@@ -202,6 +225,7 @@ impl<S: StateMachine> Replica<S> {
             is_always_readable,
             supported_version: S::STATE_VERSION,
             restore,
+            upgrade: Some(upgrade_and_copy::<S>),
             version,
         }
     }
@@ -265,6 +289,7 @@ impl<S: StateMachine> Replica<S> {
 
         bug!(SnapshotWithoutOwn => own.system = Box::default());
         self.system.restore(*own.system, index, time);
+        self.update_context();
         Ok(())
     }
 

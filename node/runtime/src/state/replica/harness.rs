@@ -6,6 +6,7 @@ use super::epoch_start::EpochStart;
 use super::frozen::EncodeFn;
 use super::{Replica, ReplicaError, idempotency_key};
 use crate::config::environment::Environment;
+use crate::state::command_list::CommandListBuilder;
 use crate::state::envelope::{Body, Dedup, Envelope};
 use crate::state::reply::{Applied, ProposalOutput};
 use crate::state::system;
@@ -28,13 +29,16 @@ use std::time::Duration;
 /// The content of a log entry.
 #[derive(Clone, Debug)]
 pub enum Payload {
-    /// An encoded command, with an idempotency key or without one.
-    Command(Bytes, Option<u64>),
+    /// One encoded command or a batch, with an idempotency key or without one.
+    Commands(Vec<Bytes>, Option<u64>),
     /// A clock entry.
     AdvanceClock,
     /// An entry that raises the cluster's version.
     RaiseVersion(u32),
 }
+
+/// The encoded replies to the commands of one entry.
+pub type Replies = Vec<Vec<u8>>;
 
 /// A snapshot's data, and the position of its last entry.
 pub type SnapshotAt = (Bytes, Position);
@@ -78,13 +82,13 @@ pub trait AnyHarness {
     /// Returns the state machine.
     fn state(&self) -> &dyn Any;
 
-    /// Applies an entry. Returns the encoded reply to a command, unless the database already
-    /// contained the command.
+    /// Applies an entry. Returns the encoded replies to its commands, unless the database already
+    /// contained them.
     fn apply(
         &mut self,
         at: Position,
         payload: &Payload,
-    ) -> Result<Option<Applied<Vec<u8>>>, String>;
+    ) -> Result<Option<Applied<Replies>>, String>;
 
     /// Makes a new state in memory equal to the `original` hash and copy, or else records those.
     fn share_initial(&mut self, original: &mut Option<(u64, Bytes)>) -> Result<(), String>;
@@ -120,12 +124,14 @@ impl<S: StateMachine> AnyHarness for Harness<S> {
         &mut self,
         at: Position,
         payload: &Payload,
-    ) -> Result<Option<Applied<Vec<u8>>>, String> {
+    ) -> Result<Option<Applied<Replies>>, String> {
         let system = |command: system::Command| (Dedup::Idempotent, Body::System(command.encode()));
         let (dedup, body) = match payload {
-            Payload::Command(command, key) => {
-                let key = key.map(|key| idempotency_key(key.to_string().into(), command, u64::MAX));
-                (key.map_or(Dedup::None, Dedup::Keyed), Body::Command(command.clone()))
+            Payload::Commands(commands, key) => {
+                let contents = commands.concat();
+                let key =
+                    key.map(|key| idempotency_key(key.to_string().into(), &contents, u64::MAX));
+                (key.map_or(Dedup::None, Dedup::Keyed), body_of(commands))
             }
             Payload::AdvanceClock => system(system::Command::AdvanceClock),
             Payload::RaiseVersion(version) => system(system::Command::RaiseVersion(*version)),
@@ -133,13 +139,16 @@ impl<S: StateMachine> AnyHarness for Harness<S> {
 
         let envelope =
             Envelope { boot: Boot(1), number: RequestNumber(1), revocations: 0, dedup, body };
-        match self.strictly(|replica| replica.apply(&envelope, at.index, log_time(at)))? {
-            Ok(ProposalOutput::Applied(Applied { reply, index })) => {
-                let reply = self.0.layout_at(at.index).run(|| codec::encode(&reply, Vec::new()))?;
-                Ok(Some(Applied { reply, index }))
-            }
-            _ => Ok(None),
-        }
+        let output = self.strictly(|replica| replica.apply(&envelope, at.index, log_time(at)))?;
+        let (replies, index) = match output {
+            Ok(ProposalOutput::Applied(Applied { reply, index })) => (vec![reply], index),
+            Ok(ProposalOutput::Batch(Applied { reply, index })) => (reply, index),
+            _ => return Ok(None),
+        };
+
+        let layout = self.0.layout_at(at.index);
+        let encode = |reply| layout.run(|| codec::encode(reply, Vec::new()));
+        Ok(Some(Applied { reply: replies.iter().map(encode).collect::<Result<_, _>>()?, index }))
     }
 
     fn share_initial(&mut self, original: &mut Option<(u64, Bytes)>) -> Result<(), String> {
@@ -149,8 +158,7 @@ impl<S: StateMachine> AnyHarness for Harness<S> {
 
         let own = self.0.hash_initial().hash;
         match original {
-            // A member also continues if it can't decode the copy.
-            Some((hash, copy)) if *hash != own => self.0.replace_initial(copy).unwrap_or_default(),
+            Some((hash, copy)) if *hash != own => self.strictly(|it| it.replace_initial(copy))?,
             Some(_) => {}
             None => *original = Some((own, self.strictly(|it| it.copy_initial())?)),
         }
@@ -191,13 +199,27 @@ impl<S: StateMachine> AnyHarness for Harness<S> {
     }
 }
 
-/// Returns the snapshot that a restore writes for a backup.
-pub fn restored_snapshot((backup, at): &SnapshotAt) -> Bytes {
-    let last = EntryId::new(Term(1), at.index);
-    let meta = SnapshotMeta { last, time: log_time(*at), ..SnapshotMeta::default() };
+fn body_of(commands: &[Bytes]) -> Body {
+    if let [command] = commands {
+        return Body::Command(command.clone());
+    }
+
+    let mut list = CommandListBuilder::default();
+    for command in commands {
+        list.push(command);
+    }
+    Body::Batch(list.finish())
+}
+
+/// Returns the snapshot that a restore writes for a backup, to continue at the position `start`.
+pub fn restored_snapshot((backup, at): &SnapshotAt, start: Position) -> Bytes {
+    let meta = |at: Position| {
+        let last = EntryId::new(Term(1), at.index);
+        SnapshotMeta { last, time: log_time(at), ..SnapshotMeta::default() }
+    };
 
     let mut bytes = Vec::new();
-    let start = EpochStart::new(Some((&meta, backup)), Vec::new());
+    let start = EpochStart::new(Some((&meta(*at), backup)), Vec::new()).starting_at(&meta(start));
     start.write(&mut bytes).expect("a vector accepts all bytes");
     bytes.into()
 }

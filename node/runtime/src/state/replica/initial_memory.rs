@@ -1,11 +1,11 @@
 //! The initial state of a state machine in memory: hashing it, copying it, and replacing it.
 
-use super::frozen::{HEADER_BYTES, OwnState, read, uncompressed_bytes};
+use super::frozen::{HEADER_BYTES, OwnState, read, uncompressed_bytes, upgrade_and_copy};
 use super::{Replica, ReplicaError};
 use crate::legacy::state_name;
 use crate::messages::identity::Contents;
 use bytes::Bytes;
-use holm_state::codec::{Downgrade, Layout};
+use holm_state::codec::{Downgrade, Layout, check_upgrade_keeps_fields};
 use holm_state::machine::STORE_NAME;
 use holm_state::version::with_version;
 use holm_state::{StateHasher, StateMachine, compression};
@@ -45,7 +45,7 @@ impl<S: StateMachine> Replica<S> {
 
     /// Replaces the state with a result of [`copy_initial`](Self::copy_initial), or empties
     /// a store if `copy` has no bytes. An error leaves the state unchanged.
-    pub(crate) fn replace_initial(&mut self, copy: &[u8]) -> Result<(), String> {
+    pub(crate) fn replace_initial(&mut self, copy: &[u8]) -> Result<(), ReplicaError> {
         if copy.is_empty() {
             (S::HOLM_HOOKS.clear)(&mut self.state);
             return Ok(());
@@ -53,14 +53,33 @@ impl<S: StateMachine> Replica<S> {
 
         let length = uncompressed_bytes(copy);
         let compressed = copy.get(HEADER_BYTES..).unwrap_or_default();
-        let snapshot = compression::read(compressed, length, |reader| {
+        let decoded = compression::read(compressed, length, |reader| {
             let own: OwnState = read(reader, length)?;
-            let snapshot = with_version(own.system.version, || read(reader, length))?;
+            let version = own.system.version;
+            let snapshot = with_version(version, || read(reader, length))?;
             let is_whole = reader.bytes().next().is_none();
-            if is_whole { Ok(snapshot) } else { Err("bytes are left over".to_owned()) }
-        })?;
+            if is_whole { Ok((version, snapshot)) } else { Err("bytes are left over".to_owned()) }
+        });
+        let (version, snapshot) =
+            decoded.map_err(|reason| ReplicaError::StoredInitial { reason })?;
 
+        Self::check_replacement(&self.state.snapshot(), version)?;
         self.state = S::restore(snapshot);
         Ok(())
+    }
+
+    /// Checks that the `initial` state sets no field that would only have its default in a cluster
+    /// whose stored state has `version`.
+    pub(super) fn check_replacement(
+        initial: &S::Snapshot,
+        version: u32,
+    ) -> Result<(), ReplicaError> {
+        if version >= S::STATE_VERSION {
+            return Ok(());
+        }
+
+        let upgrade = |state| upgrade_and_copy::<S>(state, 0);
+        let result = check_upgrade_keeps_fields(initial, version, upgrade);
+        result.map_err(|reason| ReplicaError::InitialField { reason })
     }
 }

@@ -53,7 +53,7 @@ mod tests {
         let saved_at = Reading { local_ms: 1, wall_ms: Some(2) };
         let mut time = LocalTime { saved_at, ..LocalTime::default() };
         time.contact.confirm(9, 9, position.time);
-        time.outages.record(position, 6, [TicketHash([1; 32])].iter());
+        time.outages.record(position, 6, [TicketHash([1; 32])].into_iter());
 
         let clocks = [2, 1, 4];
         let contact = [1, 10, 1, 18, 1];

@@ -8,7 +8,7 @@ use super::expired_tokens::{DatedToken, ExpiredTokens};
 use super::local_time::{LocalClock, LocalTime, MemberTags};
 use super::previous_run::PreviousRun;
 use super::{Command, Reply, State};
-use crate::cluster::capabilities::{Capabilities, Capability, TOKEN_REVOCATION};
+use crate::cluster::capabilities::{Capabilities, Capability, LEVEL_5};
 use crate::cluster::id::ClusterId;
 use crate::cluster::member_info::{public_epoch, recovery_count};
 use crate::config::access::{AccessRules, SharedAccessRules};
@@ -56,6 +56,11 @@ pub struct SharedState {
     tokens_revoked: Notify,
     /// Notified when the published status changes.
     pub(crate) status_changed: Notify,
+    /// Whether the member has no leader or can't apply entries, according to that status.
+    has_outage: AtomicBool,
+    outage_changed: Notify,
+    /// Whether the application's `advance` keeps leaving something due.
+    pub(crate) is_overdue: AtomicBool,
     clock: Arc<dyn Clock>,
     /// The clock's reading when this process opened the member.
     started_ms: u64,
@@ -185,6 +190,9 @@ impl SharedState {
             revoked_token_count: AtomicU32::new(0),
             tokens_revoked: Notify::new(),
             status_changed: Notify::new(),
+            has_outage: AtomicBool::new(false),
+            outage_changed: Notify::new(),
+            is_overdue: AtomicBool::new(false),
             started_ms: clock.now(),
             is_only_voter: AtomicBool::new(false),
             clock,
@@ -299,6 +307,24 @@ impl SharedState {
         }
     }
 
+    /// Records whether the member has no leader or can't apply entries.
+    pub(crate) fn set_outage(&self, has_outage: bool) {
+        if self.has_outage.swap(has_outage, Ordering::AcqRel) != has_outage {
+            self.outage_changed.notify_waiters();
+        }
+    }
+
+    /// Waits until [`set_outage`](Self::set_outage) has this value.
+    pub(crate) async fn wait_for_outage(&self, has_outage: bool) {
+        loop {
+            let changed = self.outage_changed.notified();
+            if self.has_outage.load(Ordering::Acquire) == has_outage {
+                return;
+            }
+            changed.await;
+        }
+    }
+
     /// Records the epoch of this member's cluster configuration.
     pub(crate) fn set_epoch(&self, epoch: Epoch) {
         self.epoch.store(epoch.0, Ordering::Relaxed);
@@ -360,7 +386,8 @@ impl SharedState {
     /// Returns the capabilities that the applied state requires of every member.
     pub(crate) fn in_use(&self) -> Capabilities {
         let version = Capabilities::from(Capability::AutomaticVersion(self.version()));
-        if self.revoked_token_count() > 0 { version.union(TOKEN_REVOCATION) } else { version }
+        let has_level_5 = self.revoked_token_count() > 0 || self.read().state.has_level_5;
+        if has_level_5 { version.union(LEVEL_5) } else { version }
     }
 
     /// Records that the log has a batch of commands. Only the first call takes the write lock.

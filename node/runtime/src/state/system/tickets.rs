@@ -1,9 +1,8 @@
 //! One-time tickets. `TicketTable` holds each ticket's purpose and consumer. A ticket is identified
 //! by a hash of its secret text, so logs and snapshots do not reveal usable tickets.
 //!
-//! A ticket is consumed at most once. A retry by the same consumer gets the same reply until the
-//! ticket is dropped, which happens when the ticket expires but no earlier than [`RETRY_MS`] after
-//! it was consumed.
+//! A ticket is consumed at most once. A retry by the same consumer gets the same reply for
+//! [`RETRY_MS`], or for a join ticket until it is spent or dropped.
 
 use super::records;
 use holm_raft_core::limit::{self, Limit};
@@ -16,8 +15,7 @@ use serde::{Deserialize, Serialize};
 pub(crate) const TICKETS_MAX: usize = 100_000;
 /// The maximum total size of all tickets, in bytes.
 pub(crate) const TICKETS_BYTES_MAX: u64 = 32 << 20;
-/// The minimum time for which a consumed ticket is kept so that its consumer can retry, in
-/// milliseconds of log time.
+/// The time for which the consumer of a ticket can retry, in milliseconds of log time.
 pub(crate) const RETRY_MS: u64 = 600_000;
 /// The bytes charged for each ticket in addition to its purpose, payload and consumer.
 const TICKET_OVERHEAD_BYTES: u64 = 160;
@@ -42,23 +40,15 @@ pub(crate) enum Command {
         /// revive a dropped ticket.
         void_after: u64,
     },
-    Consume {
-        name: TicketHash,
-        purpose: Vec<u8>,
-        consumer: Vec<u8>,
-    },
+    /// Consumes a join ticket, or any ticket beside a member of 0.1.6.
+    Consume { name: TicketHash, purpose: Vec<u8>, consumer: Vec<u8> },
     /// Marks a consumed ticket as spent: its purpose is fulfilled, so even its consumer's retries
     /// are rejected.
-    Spend {
-        name: TicketHash,
-        purpose: Vec<u8>,
-        consumer: Vec<u8>,
-    },
+    Spend { name: TicketHash, purpose: Vec<u8>, consumer: Vec<u8> },
     /// Withdraws a ticket that has not been consumed.
-    Withdraw {
-        name: TicketHash,
-        purpose: Vec<u8>,
-    },
+    Withdraw { name: TicketHash, purpose: Vec<u8> },
+    /// Like `Consume`, but the retries end after [`RETRY_MS`]. Needs protocol level 5.
+    Redeem { name: TicketHash, purpose: Vec<u8>, consumer: Vec<u8> },
 }
 
 /// The reply to a ticket command.
@@ -100,7 +90,8 @@ pub(crate) struct TicketTable {
 struct TicketRecord {
     purpose: Vec<u8>,
     payload: Vec<u8>,
-    /// The log time from which the ticket cannot be consumed.
+    /// The log time from which the ticket cannot be consumed. `Redeem` moves it to the end of the
+    /// retries.
     expires: u64,
     /// The log time at which the ticket is dropped from the table.
     drop_at: u64,
@@ -118,6 +109,15 @@ impl TicketRecord {
     /// A withdrawal sets `expires` to 0.
     const fn is_unused(&self) -> bool {
         self.consumer.is_none() && self.expires > 0
+    }
+
+    /// Identifies the current stage of the ticket `name`: its wait for a consumer, or that
+    /// consumer's retries. An outage counts only for the stage during which it happens.
+    fn stage(&self, name: &TicketHash) -> Option<TicketHash> {
+        match self.consumer {
+            None => self.is_unused().then_some(*name),
+            Some(_) => (!self.spent).then(|| TicketHash(name.0.map(|byte| !byte))),
+        }
     }
 
     fn is_retry_by(&self, consumer: &[u8]) -> bool {
@@ -191,6 +191,9 @@ impl TicketTable {
             Command::Consume { name, purpose, consumer } => {
                 self.consume(name, &purpose, consumer, now)
             }
+            Command::Redeem { name, purpose, consumer } => {
+                self.redeem(name, &purpose, consumer, now)
+            }
             Command::Spend { name, purpose, consumer } => self.spend(name, &purpose, consumer),
             Command::Withdraw { name, purpose } => self.withdraw(name, &purpose),
         }
@@ -231,6 +234,29 @@ impl TicketTable {
         let consumer = Some(consumer);
         self.tickets.insert(name, TicketRecord { consumer, drop_at, ..ticket.clone() });
         Reply::Consumed { payload }
+    }
+
+    /// Like [`consume`](Self::consume), but a retry succeeds only for [`RETRY_MS`].
+    fn redeem(
+        &mut self,
+        name: TicketHash,
+        purpose: &[u8],
+        consumer: Vec<u8>,
+        now: LogTime,
+    ) -> Reply {
+        bug!(TicketRetriedForEver => return self.consume(name, purpose, consumer, now));
+        let used = self.tickets.get(&name).filter(|ticket| ticket.consumer.is_some());
+        if used.is_some_and(|ticket| now.0 >= ticket.expires) {
+            return Reply::Refused(RejectReason::Used);
+        }
+
+        let is_first_use = used.is_none();
+        let reply = self.consume(name, purpose, consumer, now);
+        if is_first_use && matches!(reply, Reply::Consumed { .. }) {
+            let retries_end = now.0.saturating_add(RETRY_MS);
+            self.tickets.modify(&name, |ticket, _| ticket.expires = retries_end);
+        }
+        reply
     }
 
     /// Marks a one-time ticket that `consumer` has consumed as spent, which ends the consumer's
@@ -281,17 +307,22 @@ impl TicketTable {
         self.tickets.iter().filter(move |(_, ticket)| is_open(ticket)).map(|(name, _)| name)
     }
 
-    /// Returns the tickets that are neither consumed nor withdrawn, without the records.
-    pub(super) fn unused(&self) -> impl Iterator<Item = &TicketHash> {
-        self.tickets
-            .iter()
-            .filter(|(_, ticket)| ticket.is_unused() && !records::is_record(&ticket.purpose))
-            .map(|(name, _)| name)
+    /// Returns the [stage](TicketRecord::stage) of each ticket that has one, without the records.
+    pub(super) fn stages(&self) -> impl Iterator<Item = TicketHash> {
+        let tickets =
+            self.tickets.iter().filter(|(_, ticket)| !records::is_record(&ticket.purpose));
+        tickets.filter_map(|(name, ticket)| ticket.stage(name))
     }
 
-    /// Returns the log time at which a ticket expires, unless it is consumed or withdrawn.
-    pub(super) fn expiry_if_unused(&self, name: &TicketHash) -> Option<u64> {
-        self.tickets.get(name).filter(|ticket| ticket.is_unused()).map(|ticket| ticket.expires)
+    /// Returns a ticket's stage, and the log time at which that ends.
+    pub(super) fn stage_of(&self, name: &TicketHash) -> Option<(TicketHash, u64)> {
+        let ticket = self.tickets.get(name)?;
+        Some((ticket.stage(name)?, ticket.expires))
+    }
+
+    /// Returns whether a ticket has a consumer.
+    pub(crate) fn is_consumed(&self, name: &TicketHash) -> bool {
+        self.tickets.get(name).is_some_and(|ticket| ticket.consumer.is_some())
     }
 
     /// Returns the payloads of all unspent tickets for `purpose`.
@@ -382,6 +413,20 @@ mod tests {
         assert_eq!(tickets.apply(spend(1), LogTime(4)), Reply::Spent);
         assert_eq!(tickets.apply(spend(1), LogTime(5)), Reply::Spent, "a retry");
         assert_eq!(tickets.apply(consume(1, 1), LogTime(6)), used());
+    }
+
+    #[test]
+    fn retries_end_ten_minutes_after_the_first_use() {
+        let redeem =
+            || Command::Redeem { name: name(1), purpose: PURPOSE.to_vec(), consumer: vec![1] };
+        for ttl in [100, 100 * RETRY_MS] {
+            let mut tickets = TicketTable::default();
+            tickets.apply(issue_for(1, ttl, 100 * RETRY_MS), LogTime(0));
+
+            let replies = [50, 60, RETRY_MS + 49, RETRY_MS + 50];
+            let replies = replies.map(|time| tickets.apply(redeem(), LogTime(time)));
+            assert_eq!(replies, [consumed(), consumed(), consumed(), used()], "TTL {ttl}");
+        }
     }
 
     #[test]

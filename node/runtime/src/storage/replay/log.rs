@@ -1,13 +1,11 @@
 //! [`RetainedLog`]: the committed history in a data directory, which a member may be using.
 
 use super::ReplayError;
-use crate::messages::identity::MachineName;
 use crate::storage::alarm::Alarm;
 use crate::storage::backup::hashed_name;
 use crate::storage::member_files::MemberFiles;
 use holm_raft_core::{Entry, EntryId, Index, LogTime, MemberId, bug};
 use holm_state::digest::digest;
-use holm_state::machine::STORE_NAME;
 use holm_wal::{CommitHint, Disk, Error, ReadOnlyDisk, ReadOnlyWal, Snapshot, Snapshots};
 use std::ops::RangeInclusive;
 use std::path::Path;
@@ -144,8 +142,7 @@ impl RetainedLog {
 
     /// Whether the built-in store has written the log. The first releases have not recorded that.
     pub fn is_store(&self) -> Option<bool> {
-        let store = MachineName { name: STORE_NAME.into(), ..MachineName::default() };
-        self.files.identity.as_ref().map(|identity| identity.machine == store)
+        self.files.is_store()
     }
 
     /// Returns the log time at an index within [`range`](Self::range).

@@ -64,6 +64,7 @@ impl EntrySummary {
             }
             Command::AdvanceClock => "advance_clock",
             Command::EvictLargeReplies => "evict_replies",
+            Command::RaiseProtocol | Command::RaiseEpochFloor => "raise_protocol",
             Command::Revoke(_) => "revoke_sessions",
             Command::RevokeTokens(_) => "revoke_tokens",
             Command::Ticket(tickets::Command::Issue { purpose, .. }) if is_record(&purpose) => {
@@ -71,7 +72,9 @@ impl EntrySummary {
             }
             Command::Ticket(tickets::Command::Issue { .. }) => "issue_ticket",
             Command::Ticket(tickets::Command::Withdraw { .. }) => "withdraw_ticket",
-            Command::Ticket(tickets::Command::Consume { .. }) => "use_ticket",
+            Command::Ticket(tickets::Command::Consume { .. } | tickets::Command::Redeem { .. }) => {
+                "use_ticket"
+            }
             Command::Ticket(tickets::Command::Spend { .. }) => "close_ticket",
             Command::Key(keys::Command::Revoke { .. }) => "revoke_session_key",
             Command::Key(_) => "update_session_keys",

@@ -160,7 +160,7 @@ async fn lost_record_of_initial_state_is_learned_from_peers() {
     let (cluster, calls) = (Banks::on(Medium::Files, 3), Calls::default());
     (1..=3).for_each(|node| write_directly(&cluster, node, &[100]));
     let [_first, _second, third] = calls.open_three(&cluster).await;
-    deposit(&third, 1, "key").await;
+    let _ = deposit(&third, 1, "key").await;
     third.snapshot().await.unwrap();
     third.shutdown().await;
 

@@ -15,7 +15,7 @@ async fn start(cluster: &Banks, calls: &Calls) -> [Member; 3] {
         others.open(cluster, 3).await,
     ];
     wait_until(async || members[0].transfer(Some(1)).await.is_ok()).await;
-    deposit(&members[0], 5, "first").await;
+    let _ = deposit(&members[0], 5, "first").await;
     members
 }
 
@@ -43,7 +43,7 @@ async fn whole_state_calls_name_database_error() {
     let cluster = Banks::on(Medium::Files, 1);
     let calls = Calls::default();
     let member = calls.open(&cluster, 1).await;
-    deposit(&member, 5, "first").await;
+    let _ = deposit(&member, 5, "first").await;
 
     assert_eq!(member.verify().await.unwrap().has_database, Some(true));
 
@@ -64,7 +64,7 @@ async fn leader_with_hung_database_transfers_leadership() {
     let (cluster, calls) = (Banks::on(Medium::Files, 3), Calls::default());
     let [first, second, _third] = start(&cluster, &calls).await;
     let hang = calls.hang("commit");
-    deposit(&second, 1, "second").await;
+    let _ = deposit(&second, 1, "second").await;
     wait_until(async || first.state_problem().is_some()).await;
     wait_until(async || second.status_now().leader > Some(1)).await;
     assert_eq!(read_problem(&first).await, StateProblem::Stalled);
@@ -138,7 +138,7 @@ async fn database_is_fetched_after_loss_of_all_snapshots() {
     let [first, _second, third] = start(&cluster, &calls).await;
     for key in ["second", "third", "fourth"] {
         third.snapshot().await.unwrap();
-        deposit(&third, 1, key).await;
+        let _ = deposit(&third, 1, key).await;
     }
     third.shutdown().await;
 
@@ -159,7 +159,7 @@ async fn database_is_fetched_after_loss_of_all_snapshots() {
 async fn cancelled_backup_and_verification_stop_scanning() {
     let (cluster, calls) = (Banks::on(Medium::Files, 1), Calls::default());
     let member = calls.open(&cluster, 1).await;
-    member.propose_batch((1..=10).map(|account| (account, 1))).await.unwrap();
+    let _ = member.propose_batch((1..=10).map(|account| (account, 1))).await.unwrap();
     let (hang, backup) = (calls.hang("row"), || member.backup(ReadOptions::default()));
     tokio::select! {
         result = async { tokio::join!(backup(), member.verify()) } => panic!("{result:?}"),

@@ -93,7 +93,7 @@ async fn clones_share_connections() {
         let remote = remote.clone();
         tasks.spawn(async move {
             for _ in 0..COMMANDS_PER_TASK {
-                remote.propose(1).await.unwrap();
+                let _ = remote.propose(1).await.unwrap();
             }
         });
     }
@@ -112,7 +112,7 @@ async fn refusal_after_lost_response_is_unknown() {
     {
         let server = Server::start(routes(&cluster[1])).await;
         let remote = Remote::<Counter>::new([&server.endpoint]);
-        remote.propose(1).await.unwrap();
+        let _ = remote.propose(1).await.unwrap();
 
         let requests = Arc::new(AtomicUsize::new(0));
         let counter = Arc::clone(&requests);
@@ -134,9 +134,9 @@ async fn remote_follows_restore() {
     let cluster = Cluster::<Counter>::start(1).await;
     let server = Server::start(routes(&cluster[1])).await;
     let remote = Remote::<Counter>::new([&server.endpoint]);
-    remote.propose(1).await.unwrap();
+    let _ = remote.propose(1).await.unwrap();
     let backup = cluster[1].backup(ReadOptions::default()).await.unwrap();
-    remote.propose(10).await.unwrap();
+    let _ = remote.propose(10).await.unwrap();
 
     let restored = Cluster::<Counter>::new(1);
     restored.restore(&backup).await.unwrap();
@@ -154,7 +154,7 @@ async fn remote_moves_to_new_cluster_once_all_endpoints_have() {
     let first = Server::start(routes(&old[1])).await;
     let second = Server::start(routes(&old[1])).await;
     let remote = Remote::<Counter>::new([&first.endpoint, &second.endpoint]);
-    remote.propose(10).await.unwrap();
+    let _ = remote.propose(10).await.unwrap();
 
     let new = Cluster::<Counter>::start(1).await;
     first.replace(routes(&new[1]));
@@ -253,10 +253,10 @@ async fn panic_fails_only_its_query() {
     let server = Server::start(routes(&cluster[1])).await;
     let remote = Remote::<Counter>::new([&server.endpoint]);
 
-    remote.propose(Counter::UNREADABLE_SUM).await.unwrap();
+    let _ = remote.propose(Counter::UNREADABLE_SUM).await.unwrap();
     assert_eq!(code_of(remote.query(()).await.unwrap_err()), QUERY_FAILED);
 
-    remote.propose(-Counter::UNREADABLE_SUM).await.unwrap();
+    let _ = remote.propose(-Counter::UNREADABLE_SUM).await.unwrap();
     assert_eq!(remote.query(()).await, Ok(0));
 }
 

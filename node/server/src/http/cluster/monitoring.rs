@@ -18,6 +18,7 @@ use axum::http::header::CONTENT_TYPE;
 use axum::http::{HeaderMap, Method, StatusCode};
 use axum::response::{IntoResponse, Response};
 use holm_runtime::StateProblem;
+use holm_runtime::StatusReceiver;
 use holm_runtime::cluster::members::{Member, MemberRole};
 use holm_runtime::courier::Summary;
 use holm_runtime::handle::Handle;
@@ -30,7 +31,6 @@ use serde_json::{Value, json};
 use std::sync::Arc;
 use std::time::Duration;
 use std::time::SystemTime;
-use tokio::sync::watch;
 
 // All routes accept `timeout_ms`. Most routes here respond immediately and only validate it.
 const PARAMS: &[&str] = &["timeout_ms"];
@@ -324,7 +324,7 @@ impl Context {
 #[derive(Clone)]
 pub(crate) struct StartupRoutes {
     pub(crate) gate: Arc<Gate>,
-    pub(crate) status: watch::Receiver<Status>,
+    pub(crate) status: StatusReceiver,
 }
 
 impl StartupRoutes {
@@ -352,7 +352,7 @@ impl StartupRoutes {
         match route {
             Some("/health/live") => live_response(),
             Some("/health/probe" | "/") => not_ready_error().into_response(),
-            Some("/v1/status") => json_response(StatusCode::OK, &*status),
+            Some("/v1/status") => json_response(StatusCode::OK, &status),
             Some("/v1/cluster") => {
                 let report = ClusterReport::from(MemberReport::from(status.clone()));
                 let diagnosis = report.diagnose(SystemTime::now());

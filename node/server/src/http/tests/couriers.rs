@@ -98,7 +98,7 @@ pub(super) async fn special_statuses(stopped: &Dispatcher, path: &str, method: &
             responses.push(send(&local, method, &uri, "").await);
             let value = vec![0; CHUNK_BYTES_MAX].into();
             let put = Command::Put { key: "out".into(), value, expect: None };
-            local.app().store().propose(put).await.expect("it leads");
+            let _ = local.app().store().propose(put).await.expect("it leads");
             responses.push(send(&local, method, &uri, "").await);
         }
         (_, "/v1/bundles/packed") => {
@@ -193,7 +193,7 @@ async fn watch_sees_imports_resets_and_removal() {
 async fn import_rejects_oversized_key() {
     let harbour = side().await;
     let put = Command::Put { key: "out".repeat(KEY_BYTES_MAX), value: "".into(), expect: None };
-    harbour.app().store().propose(put).await.expect("it leads");
+    let _ = harbour.app().store().propose(put).await.expect("it leads");
     assert_eq!(
         deliver(&side().await, 1, export_chunks(&harbour).await.remove(1)).await.status,
         400

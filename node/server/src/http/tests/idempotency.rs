@@ -75,7 +75,7 @@ async fn full_disk_allows_transfer_and_demotion() {
     let put = Command::Put { key: "k".into(), value: vec![7; 4 << 10].into(), expect: None };
     let status = cluster[full].status();
     while status.borrow().disk.state != DiskState::Full {
-        cluster[leader].propose(put.clone()).await.expect("the others have free space");
+        let _ = cluster[leader].propose(put.clone()).await.expect("the others have free space");
     }
     let router = Dispatcher::new(Arc::default(), cluster[full].clone());
     let record = cluster[full].handle().put_record_if_absent(&[b"name"], b"note").await;

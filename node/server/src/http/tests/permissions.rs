@@ -110,7 +110,7 @@ fn names<'a>(objects: &'a Value, field: &str) -> Vec<&'a str> {
 async fn put_all(node: &Node<Store>, keys: impl IntoIterator<Item = impl Into<String>>) {
     let put = keys.into_iter().map(|key| (key.into(), Put { value: "v".into(), ttl_ms: None }));
     let change = Change { put: put.collect(), ..Change::default() };
-    node.change_keys(&change, ProposeOptions::default()).await.expect("it leads");
+    let _ = node.change_keys(&change, ProposeOptions::default()).await.expect("it leads");
 }
 
 /// The tokens that may use each operation that needs a token: `r`ead, `w`rite, `a`dmin and
@@ -275,7 +275,7 @@ async fn listing_pages_through_own_prefixes() {
         assert_eq!(client.status("GET", &format!("/v1/kv?{query}")).await, 403, "{query}");
     }
     for name in ["a", "b/1", "c", "d/1", "d/2", "e"] {
-        node.propose(Command::Add { name: name.into(), by: 1 }).await.expect("it leads");
+        let _ = node.propose(Command::Add { name: name.into(), by: 1 }).await.expect("it leads");
     }
     for (query, expected) in [("", &["b/1", "d/1", "d/2"][..]), ("after=b/1", &["d/1", "d/2"])] {
         let page = client.send("GET", &format!("/v1/counters?{query}"), "").await.json();

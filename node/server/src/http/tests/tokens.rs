@@ -137,7 +137,8 @@ async fn revocation_ends_long_poll_and_download() {
     let node = open().await;
     let api = api_with(&node, &[("admin", &admin), ("alice", &leaked)]);
     let value = vec![0; VALUE_BYTES_MAX].into();
-    node.propose(Command::Put { key: "large".into(), value, expect: None })
+    let _ = node
+        .propose(Command::Put { key: "large".into(), value, expect: None })
         .await
         .expect("it leads");
 

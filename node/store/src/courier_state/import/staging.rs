@@ -20,6 +20,7 @@ pub(in crate::courier_state) struct Imported<V> {
     pub(in crate::courier_state) origin: Option<Origin>,
     pub(in crate::courier_state) generation: u64,
     pub(in crate::courier_state) packed_at_ms: u64,
+    #[serde(deserialize_with = "Table::deserialize_long_history")]
     pub(in crate::courier_state) keys: Table<SmolStr, V>,
     pub(in crate::courier_state) bytes: u64,
 }
@@ -44,7 +45,13 @@ pub(in crate::courier_state) fn exported_bytes(key: &str, value: Option<&impl Se
 
 impl<V> Imported<V> {
     pub(in crate::courier_state) fn new(generation: u64) -> Self {
-        Self { origin: None, generation, packed_at_ms: 0, keys: Table::default(), bytes: 0 }
+        Self {
+            origin: None,
+            generation,
+            packed_at_ms: 0,
+            keys: Table::with_long_history(),
+            bytes: 0,
+        }
     }
 }
 

@@ -108,7 +108,7 @@ async fn open(nemesis: &Nemesis, member: &Member, token: &str) -> Verdict {
 
 async fn consume(nemesis: &Nemesis, member: &Member, ticket: &str) -> Verdict {
     let Some(node) = wait_for_node(nemesis, member).await else { return Verdict::Undecided };
-    match node.tickets(PURPOSE).consume(ticket, b"").await {
+    match node.tickets(PURPOSE).consume(ticket, b"ada").await {
         Ok(_) => Verdict::Accepted,
         Err(TicketError::Refused) => Verdict::Refused,
         Err(error) => {

@@ -413,6 +413,6 @@ async fn keyed_proposal_survives_short_disconnection() {
     sites.restart(WITNESS).await;
     let put = Command::Put { key: key(2), value: MARKER.into(), expect: None };
     let options = ProposeOptions { key: Some("key".into()), timeout: Some(TIMEOUT) };
-    sites[1].propose_with(put, options).await.unwrap();
+    let _ = sites[1].propose_with(put, options).await.unwrap();
     assert_eq!(sites[1].status_now().term, term);
 }

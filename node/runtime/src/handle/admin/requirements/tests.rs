@@ -155,7 +155,7 @@ async fn first_batch_needs_no_confirmation_of_absent_voter() {
     wait_for_cause(&cluster[1], Some(ErrorCause::Outdated)).await;
     old.shutdown().await;
     let node = &cluster[1];
-    node.propose_batch([]).await.unwrap();
+    let _ = node.propose_batch([]).await.unwrap();
 
     // The flag is a part of each snapshot, and so of the hash that members compare.
     assert_eq!(postcard::to_stdvec(&node.handle.system.freeze()).unwrap(), [1, 6, 0]);

@@ -103,7 +103,7 @@ async fn member_with_full_disk_passes_on_a_membership_change() {
     cluster.disk(full).set_capacity(1);
     for _ in 0..24 {
         let name = "n".repeat(512 << 10);
-        cluster[leader].propose(Command::Add { name, by: 1 }).await.unwrap();
+        let _ = cluster[leader].propose(Command::Add { name, by: 1 }).await.unwrap();
     }
     assert_eq!(cluster[full].handle.catch_up().await, Err(Error::DiskFull));
 

@@ -40,16 +40,16 @@ impl Outages {
         self.is_recorded
     }
 
-    /// Records a possible outage of everything before `end`, and of the unused `tickets`.
-    pub(crate) fn record<'a>(
+    /// Records a possible outage of everything before `end`, and of the valid `tickets`.
+    pub(crate) fn record(
         &mut self,
         end: LogPosition,
         origin: LocalMs,
-        tickets: impl Iterator<Item = &'a TicketHash>,
+        tickets: impl Iterator<Item = TicketHash>,
     ) {
         self.is_recorded = true;
         for ticket in tickets {
-            self.tickets.entry(id_of(ticket)).or_insert(origin);
+            self.tickets.entry(id_of(&ticket)).or_insert(origin);
         }
 
         self.outages.push(Outage { index: end.index.0, time: end.time.0, origin });
@@ -65,12 +65,12 @@ impl Outages {
     }
 
     /// Handles a confirmation, which has found the cluster's `origin`. Keeps only the outages that
-    /// affect one of the unused `tickets`, or a token from the log time `issued_min` or later.
-    pub(crate) fn on_confirmed<'a>(
+    /// affect one of the valid `tickets`, or a token from the log time `issued_min` or later.
+    pub(crate) fn on_confirmed(
         &mut self,
         origin: LocalMs,
         issued_min: u64,
-        tickets: impl Iterator<Item = &'a TicketHash>,
+        tickets: impl Iterator<Item = TicketHash>,
     ) {
         self.end();
 
@@ -79,8 +79,8 @@ impl Outages {
         self.outages.retain(|outage| has_lost_time(outage.origin) && outage.time >= issued_min);
 
         if !self.tickets.is_empty() {
-            let unused: BTreeSet<_> = tickets.map(id_of).collect();
-            self.tickets.retain(|id, earlier| has_lost_time(*earlier) && unused.contains(id));
+            let valid: BTreeSet<_> = tickets.map(|ticket| id_of(&ticket)).collect();
+            self.tickets.retain(|id, earlier| has_lost_time(*earlier) && valid.contains(id));
         }
     }
 

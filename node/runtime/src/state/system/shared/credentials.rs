@@ -47,7 +47,7 @@ impl SharedState {
 
         let origin = contact.origin().expect("a confirmation sets the origin");
         let issued_min = time.0.saturating_sub(current.state.keys.token_lifetime_ms_max());
-        outages.on_confirmed(origin, issued_min, current.state.tickets.unused());
+        outages.on_confirmed(origin, issued_min, current.state.tickets.stages());
     }
 
     /// Returns the time until the next confirmation is due, or `None` if no credential needs one.
@@ -132,7 +132,7 @@ impl SharedState {
         }
     }
 
-    /// Whether an unused ticket has expired if the outages since its issue are counted.
+    /// Whether a ticket, or its consumer's time for retries, has expired if outages are counted.
     pub(crate) fn has_outage_expired(&self, ticket: &TicketHash) -> bool {
         self.read().has_outage_expired(ticket, self.clock.now())
     }
@@ -239,16 +239,14 @@ impl AppliedState {
         let Some(origin) = self.unrecorded_origin(now_ms) else { return false };
 
         let end = LogPosition { index, time: self.position.time };
-        self.local_time.outages.record(end, origin, self.state.tickets.unused());
+        self.local_time.outages.record(end, origin, self.state.tickets.stages());
         true
     }
 
     fn has_outage_expired(&self, ticket: &TicketHash, now_ms: u64) -> bool {
-        let origin = self.local_time.outages.origin_of_ticket(ticket);
-        let times = origin.zip(self.state.tickets.expiry_if_unused(ticket));
-        times.is_some_and(|(origin, expires)| {
-            self.local_clock.at(now_ms) - origin >= LocalMs::from(expires)
-        })
+        let Some((stage, end)) = self.state.tickets.stage_of(ticket) else { return false };
+        let origin = self.local_time.outages.origin_of_ticket(&stage);
+        origin.is_some_and(|origin| self.local_clock.at(now_ms) - origin >= LocalMs::from(end))
     }
 
     fn cut_off_tag(&self) -> u32 {

@@ -1,0 +1,59 @@
+//! What Holm tells the collections in an application's state, whose methods take no such argument.
+
+use std::cell::Cell;
+use std::thread::LocalKey;
+
+std::thread_local! {
+    static APPLY_CONTEXT: Cell<ApplyContext> =
+        const { Cell::new(ApplyContext { epoch_floor: 0, keeps_pending_events: true }) };
+    static IS_COMPARING: Cell<bool> = const { Cell::new(false) };
+}
+
+/// The rules under which a log entry is applied. They are replicated state, so an entry that an
+/// earlier release has written keeps its effect.
+#[derive(Clone, Copy, Debug)]
+pub struct ApplyContext {
+    /// New positions and revisions lie above this number, which a restore or recovery raises.
+    pub epoch_floor: u64,
+    /// Whether an acknowledgement makes an outbox keep its unacknowledged events.
+    pub keeps_pending_events: bool,
+}
+
+impl ApplyContext {
+    pub(crate) fn current() -> Self {
+        APPLY_CONTEXT.get()
+    }
+
+    /// Runs `work`, which changes the application's state under these rules.
+    pub fn run<T>(self, work: impl FnOnce() -> T) -> T {
+        with_value(&APPLY_CONTEXT, self, work)
+    }
+}
+
+/// Runs `work`, which serializes a state only to compare it with that of another member.
+pub(crate) fn while_comparing<T>(work: impl FnOnce() -> T) -> T {
+    with_value(&IS_COMPARING, true, work)
+}
+
+/// Returns whether the caller runs within [`while_comparing`].
+pub(crate) fn is_comparing() -> bool {
+    IS_COMPARING.get()
+}
+
+/// Gives `variable` a value until `work` returns or panics.
+pub(crate) fn with_value<V: Copy, T>(
+    variable: &'static LocalKey<Cell<V>>,
+    value: V,
+    work: impl FnOnce() -> T,
+) -> T {
+    struct Restore<V: Copy + 'static>(&'static LocalKey<Cell<V>>, V);
+
+    impl<V: Copy> Drop for Restore<V> {
+        fn drop(&mut self) {
+            self.0.set(self.1);
+        }
+    }
+
+    let _restore = Restore(variable, variable.replace(value));
+    work()
+}
