@@ -68,6 +68,9 @@ impl Directory {
         let is_snapshot = |name: &str| name.starts_with("snapshot-") && name.ends_with(".holm");
         let has_snapshot = survivor.files.iter().any(|(name, _)| is_snapshot(name));
 
+        // The fault `lose-file` may have deleted the only segment.
+        let has_log = survivor.files.iter().any(|(name, _)| name.starts_with("segment-"));
+
         // A member discards the log that follows its only snapshot if a fault has corrupted that.
         let has_lost_snapshots = survivor.is_corrupt && !survivor.has_intact_snapshot();
 
@@ -77,7 +80,7 @@ impl Directory {
             initial: survivor.database.copy().open(),
             is_corrupt: survivor.is_corrupt,
             committed: Findings::with(|findings| findings.commit).max(log_time::last_index()),
-            has_history: has_snapshot && !has_lost_snapshots,
+            has_history: has_snapshot && has_log && !has_lost_snapshots,
             has_installed: Installers::with(|Installers(members)| members.contains(&member)),
         }
     }
