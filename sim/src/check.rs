@@ -41,8 +41,8 @@ pub use workload::{Client, Workload};
 ///   snapshot that it was built from.
 /// - **due**: after [`advance`](StateMachine::advance), [`due`](StateMachine::due) reports no
 ///   deadline that has already passed.
-/// - **invariant**: the workload's invariant holds after each command, and after each of the next 32
-///   expiries that would follow it in an idle cluster.
+/// - **invariant**: the workload's invariant holds after each command, and after each of the next
+///   32 expiries that would follow it in an idle cluster.
 /// - **model**: the workload's reference model, if there is one, produces the same replies.
 /// - **client**: the workload's [clients](Client) accept their replies and reads.
 ///

@@ -105,7 +105,7 @@ impl Queue {
             return Reply::TooLarge;
         }
 
-        // Each job reserves room for its event, so an outage of the receiver limits the memory.
+        // Each job reserves space for its event, so an outage of the receiver limits the memory.
         if self.counts().total() >= self.outbox.capacity() {
             return Reply::Full;
         }

@@ -313,7 +313,10 @@ impl<S: StateMachine> Node<S> {
     /// Commands wait while the closure runs, so the closure should be fast. If the closure panics,
     /// [`Watch::next`] resumes the panic and the stream ends. The member keeps running.
     ///
-    /// The local state may lag behind other members. Dropping the stream ends it. A stream does not
+    /// The local state may lag behind other members, and a cut-off member yields nothing. To notice
+    /// that, follow the leader in the [status](Self::status), or [subscribe](Self::subscribe).
+    ///
+    /// Dropping the stream ends it. A stream does not
     /// keep the member running. [`Watch`] has an example.
     ///
     /// # Errors
@@ -378,8 +381,9 @@ impl<S: StateMachine> Node<S> {
     ///
     /// After `handler` has succeeded, the member proposes the command that `acknowledge` builds
     /// from the batch's last position. Apply that command with [`Outbox::acknowledge`]. The first
-    /// delivery begins with such a command for the position that is already acknowledged, such as
-    /// 0. From then on, the outbox keeps every unacknowledged event.
+    /// call in a cluster proposes such a command for the position that is already acknowledged,
+    /// such as 0, and this member's other commands wait for that. From then on, the outbox keeps
+    /// every unacknowledged event.
     ///
     /// - If `handler` fails or panics, it is called again with the unacknowledged events, after a
     ///   pause that doubles from 100 ms to 10 s. A call has no timeout.

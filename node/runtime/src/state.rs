@@ -10,6 +10,7 @@ pub(crate) mod envelope;
 pub mod replica;
 pub mod reply;
 pub mod retries;
+pub(crate) mod signals;
 pub(crate) mod system;
 pub(crate) mod views;
 pub(crate) mod witness;

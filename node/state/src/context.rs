@@ -1,11 +1,14 @@
-//! What Holm tells the collections in an application's state, whose methods take no such argument.
+//! What Holm and the collections in an application's state tell each other, although the
+//! collections' methods have no such argument.
 
 use std::cell::Cell;
 use std::thread::LocalKey;
+use std::time::Duration;
 
 std::thread_local! {
     static APPLY_CONTEXT: Cell<ApplyContext> =
         const { Cell::new(ApplyContext { epoch_floor: 0, keeps_pending_events: true }) };
+    static NOTES: Cell<Notes> = const { Cell::new(Notes::NONE) };
     static IS_COMPARING: Cell<bool> = const { Cell::new(false) };
 }
 
@@ -28,6 +31,40 @@ impl ApplyContext {
     pub fn run<T>(self, work: impl FnOnce() -> T) -> T {
         with_value(&APPLY_CONTEXT, self, work)
     }
+}
+
+/// What the collections have noted about themselves. Notes never affect the state.
+#[derive(Clone, Copy, Debug)]
+pub struct Notes {
+    /// The earliest expiry that was set, decoded, or left by a call of `expire`.
+    pub expiry: Option<Duration>,
+    /// `true` after a push beyond the capacity of an outbox that keeps its pending events, and
+    /// `false` after an acknowledgement.
+    pub has_backlog: Option<bool>,
+}
+
+impl Notes {
+    const NONE: Self = Self { expiry: None, has_backlog: None };
+
+    /// Runs `work`, and also returns the notes of the collections that it has used.
+    pub fn collect<T>(work: impl FnOnce() -> T) -> (T, Self) {
+        with_value(&NOTES, Self::NONE, || (work(), NOTES.get()))
+    }
+
+    pub(crate) fn add_expiry(expiry: Option<Duration>) {
+        let notes = NOTES.get();
+        NOTES.set(Self { expiry: earliest(notes.expiry, expiry), ..notes });
+    }
+
+    pub(crate) fn set_backlog(has_backlog: bool) {
+        NOTES.set(Self { has_backlog: Some(has_backlog), ..NOTES.get() });
+    }
+}
+
+/// Returns the earlier of two expiries, where `None` stands for "never".
+#[must_use]
+pub fn earliest(first: Option<Duration>, second: Option<Duration>) -> Option<Duration> {
+    first.into_iter().chain(second).min()
 }
 
 /// Runs `work`, which serializes a state only to compare it with that of another member.

@@ -131,7 +131,7 @@ pub trait DurableStateMachine: Send + 'static {
     fn hash_state(view: Self::View, hasher: &mut StateHasher) -> StateResult<()>;
 
     /// As [`StateMachine::advance`], in the open transaction. A restart does not repeat the calls
-    /// that the database has committed. Implement `due` too, or the first command stops the member.
+    /// that the database has committed. Implement `due` too, or the member reports a problem.
     #[allow(unused_variables, reason = "the name documents the parameter for implementors")]
     fn advance(&mut self, to: Position) -> StateResult<()> {
         record_default::<Self>();

@@ -199,10 +199,12 @@ holm_raft_core::mutations! {
     OutboxReusesPositions,
     /// An outbox that is delivered drops unacknowledged events.
     OutboxDropsPending,
+    /// A delivery does not make its outbox keep events before the first batch is acknowledged.
+    RetentionNotRequested,
     /// A subscriber is not told that its member is cut off.
     SubscriptionHidesOutage,
     /// A consumer can repeat its call for the ticket's whole lifetime.
-    TicketRetriedForEver,
+    TicketRetryUnlimited,
     /// An outbox counts as full only beyond its capacity.
     OutboxFullTooLate,
     /// A delivery handler is not told of dropped events.

@@ -11,7 +11,7 @@ pub mod read;
 mod tests;
 
 use crate::collections::tree::Tree;
-use crate::context::ApplyContext;
+use crate::context::{ApplyContext, Notes};
 use holm_raft_core::bug;
 use serde::{Deserialize, Serialize};
 use std::ops::Bound;
@@ -26,9 +26,9 @@ const DEFAULT_CAPACITY_EVENTS: usize = 10_000;
 /// increase. They jump after a restore or recovery, so none is used twice.
 ///
 /// The outbox retains its newest events, by default 10,000, and a subscriber that needs an older
-/// one receives a `Gap`. From its first [acknowledgement](Self::acknowledge) on, which a delivery
-/// proposes as it starts, it also keeps every unacknowledged event. To limit their number, reject
-/// commands while the outbox [is full](Self::is_full).
+/// one receives a `Gap`. Once `Node::deliver` has been called for it, it also keeps every
+/// unacknowledged event. To limit their number, reject commands while the outbox
+/// [is full](Self::is_full). To end its delivery, replace it with a new one.
 ///
 /// Cloning takes constant time.
 ///
@@ -173,6 +173,9 @@ impl<E: Clone> Outbox<E> {
         self.pending += 1;
 
         self.drop_surplus();
+        if self.pending > self.capacity {
+            Notes::set_backlog(true);
+        }
         self.last
     }
 
@@ -192,6 +195,7 @@ impl<E: Clone> Outbox<E> {
         let count = self.after(self.acknowledged).take_while(|(at, _)| *at <= position).count();
         self.pending = self.pending.saturating_sub(count);
         self.acknowledged = position;
+        Notes::set_backlog(false);
         bug!(OutboxDropsAcknowledged => self.dropped = self.dropped.max(position));
 
         // A backlog must not stay in memory until the next push.

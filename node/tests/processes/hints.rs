@@ -139,6 +139,7 @@ const WITHOUT_CASE: &[(ProblemCode, &str)] = &[
     (StateMachine, "the remedy lies in the application"),
     (UpgradeHeldBack, "the remedy is a new build of the application; see `library::upgrades`"),
     (DeliveryBacklog, "the remedy lies in the application's receiver"),
+    (DeliveryFault, "the remedy lies in the application's code"),
     (DeliveryStalled, "the remedy lies in the application's receiver"),
 ];
 

@@ -40,7 +40,7 @@ impl<'a> Request<'a> {
 }
 
 /// Merges successive entries as a `Batcher` would. A command joins the previous one's entry only if
-/// it was sent before that was applied, so no client sees a state from within an entry that it joins.
+/// it was sent before that was applied, so no client sees a state from within that entry.
 #[derive(Clone, Default, Serialize, Deserialize)]
 pub(super) struct Entries {
     /// The index and the log time that the latest command has got.

@@ -40,8 +40,11 @@ pub enum StateProblem {
         is_outvoted: bool,
     },
     /// `due` has returned a past time for about two minutes, because `advance` does not remove what
-    /// has expired. The member still serves requests, and may lead.
+    /// has expired. Or a database has `advance` but no `due`. The member still serves requests.
     Overdue,
+    /// An outbox that was once delivered grows beyond its capacity, but this member runs no
+    /// delivery. The member still serves requests.
+    Undelivered,
 }
 
 impl StateProblem {
@@ -54,6 +57,7 @@ impl StateProblem {
         "cannot_snapshot",
         "diverged",
         "overdue",
+        "undelivered",
     ];
 
     /// Returns the name of the variant, such as for the label of a metric.
@@ -67,6 +71,7 @@ impl StateProblem {
             Self::CannotSnapshot(_) => 4,
             Self::Diverged { .. } => 5,
             Self::Overdue => 6,
+            Self::Undelivered => 7,
         }]
     }
 
@@ -75,7 +80,9 @@ impl StateProblem {
     pub const fn blocks_requests(&self) -> bool {
         match self {
             Self::Stalled | Self::Loading | Self::DatabaseLost => true,
-            Self::CannotSave(_) | Self::CannotSnapshot(_) | Self::Overdue => false,
+            Self::CannotSave(_) | Self::CannotSnapshot(_) | Self::Overdue | Self::Undelivered => {
+                false
+            }
             Self::Diverged { is_outvoted, .. } => *is_outvoted,
         }
     }
@@ -102,8 +109,12 @@ impl StateProblem {
                 ErrorMessage::without_hint(format!("its log grows without limit: {reason}"))
             }
             Self::Overdue => ErrorMessage::new(
-                "something in the state is due, but does not expire",
-                "let `advance` remove all that `due` reports, for example with `Map::expire`",
+                "the state does not expire on time",
+                "implement `due`, and let `advance` remove all that `due` reports",
+            ),
+            Self::Undelivered => ErrorMessage::new(
+                "an outbox grows without limit, because nothing acknowledges its events",
+                "run `Node::deliver` on every member, or replace the outbox in `on_upgrade`",
             ),
             Self::Diverged { detail, is_outvoted } => {
                 let summary = match is_outvoted {

@@ -6,7 +6,7 @@ use crate::cluster::placement::Placement;
 use crate::cluster::problem::StateProblem;
 use crate::health::access::AccessSummary;
 use crate::health::certificate::CertificateStatus;
-use crate::health::delivery::DeliveryReport;
+use crate::health::delivery::{self, ActiveDelivery, DeliveryReport};
 use crate::health::description::ClusterDescription;
 use crate::health::disk_space::DiskSpace;
 use crate::health::error_cause::{ErrorCause, MemberCause};
@@ -18,10 +18,8 @@ use crate::health::witness::WitnessStatus;
 use crate::health::write_health::WriteHealth;
 use holm_state::usage::StoreUsage;
 use serde::{Deserialize, Serialize, Serializer};
-use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
-use tokio::time::Instant;
 
 /// All that a member reports about itself. Returned by [`Node::report`](crate::Node::report).
 ///
@@ -93,9 +91,9 @@ pub struct MemberReport {
     pub(crate) situation: Option<Situation>,
     #[serde(skip)]
     pub(crate) placement: Placement,
-    /// The input of `deliveries`, each with the start of its wait.
+    /// The input of `deliveries`.
     #[serde(skip)]
-    pub(crate) active_deliveries: BTreeMap<u64, (DeliveryReport, Instant)>,
+    pub(crate) active_deliveries: BTreeMap<u64, ActiveDelivery>,
     /// The time since the applier was last seen idle.
     #[serde(skip)]
     pub(crate) applier_busy_ms: u64,
@@ -163,13 +161,9 @@ impl SharedReport {
     pub(crate) fn with_status(&self, status: &Status) -> MemberReport {
         let mut report = MemberReport { status: status.clone(), ..self.read().clone() };
 
-        for (mut delivery, since) in std::mem::take(&mut report.active_deliveries).into_values() {
-            if delivery.pending > 0 {
-                delivery.waiting_ms = since.elapsed().as_millis().try_into().unwrap_or(u64::MAX);
-            }
-            report.deliveries.push(delivery);
-        }
-        report.deliveries.sort_by_key(|delivery| Reverse(delivery.waiting_ms));
+        let deliveries =
+            Vec::from_iter(std::mem::take(&mut report.active_deliveries).into_values());
+        report.deliveries = delivery::to_reports(&deliveries);
         report
     }
 

@@ -6,19 +6,17 @@
 //!
 //! The trailer is `causes of errors │ health of writes │ optional summary of access rules │
 //! certificates │ clusters │ optional error of a reload │ optional disk space │ deliveries │
-//! incarnations │ roles │ data directories │ capacities of the deliveries │ ignored`. A new field
-//! goes at its end, and is missing in the response of an older build.
+//! incarnations │ roles │ data directories │ capacities and faults of the deliveries │ ignored`.
+//! A new field goes at its end, and is missing in the response of an older build.
 
 use crate::health::certificate::REPORTED_CERTIFICATES_MAX;
-use crate::health::delivery::DeliveryReport;
+use crate::health::delivery::{DeliveryReport, REPORTED_DELIVERIES_MAX};
 use crate::health::report::MemberReport;
 use holm_state::extension::Extension;
 use serde::de::DeserializeOwned;
 
 /// Ends the URL in the response to a status call. UTF-8 never has this byte.
 const URL_END: u8 = u8::MAX;
-/// The number of deliveries in a trailer.
-const REPORTED_DELIVERIES_MAX: usize = 16;
 
 /// Encodes the response to a status call.
 pub(crate) fn encode_report(report: &MemberReport) -> Vec<u8> {
@@ -27,7 +25,7 @@ pub(crate) fn encode_report(report: &MemberReport) -> Vec<u8> {
     bytes.extend_from_slice(report.page_url.as_bytes());
 
     let deliveries = report.deliveries.iter().take(REPORTED_DELIVERIES_MAX);
-    let capacities: Vec<u64> = deliveries.clone().map(|delivery| delivery.capacity).collect();
+    let details: Vec<_> = deliveries.clone().map(|it| (it.capacity, &it.fault)).collect();
     let deliveries: Vec<_> =
         deliveries.map(|it| (&it.event_type, it.pending, it.waiting_ms, &it.last_error)).collect();
 
@@ -44,7 +42,7 @@ pub(crate) fn encode_report(report: &MemberReport) -> Vec<u8> {
         &report.incarnations,
         &report.roles,
         &report.data_directories,
-        capacities,
+        details,
     );
     postcard::to_extend(&trailer, bytes).expect("a trailer is always serializable")
 }
@@ -75,14 +73,15 @@ pub(crate) fn decode_report(response: &[u8]) -> Option<MemberReport> {
         ..MemberReport::default()
     };
 
-    let capacities: Vec<u64> = take_field(trailer).unwrap_or_default();
-    for (delivery, capacity) in report.deliveries.iter_mut().zip(capacities) {
+    let details: Vec<_> = take_field(trailer).unwrap_or_default();
+    for (delivery, (capacity, fault)) in report.deliveries.iter_mut().zip(details) {
         delivery.capacity = capacity;
+        delivery.fault = fault;
     }
     Some(report)
 }
 
-/// Decodes the deliveries of a trailer, whose capacities come later.
+/// Decodes the deliveries of a trailer, whose capacities and faults come later.
 fn take_deliveries(trailer: &mut &[u8]) -> Vec<DeliveryReport> {
     let deliveries: Vec<_> = take_field(trailer).unwrap_or_default();
     let to_report = |(event_type, pending, waiting_ms, last_error)| DeliveryReport {
@@ -90,7 +89,7 @@ fn take_deliveries(trailer: &mut &[u8]) -> Vec<DeliveryReport> {
         pending,
         waiting_ms,
         last_error,
-        capacity: 0,
+        ..DeliveryReport::default()
     };
     deliveries.into_iter().map(to_report).collect()
 }

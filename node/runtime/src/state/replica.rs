@@ -31,7 +31,7 @@ use expiry::ExpirySchedule;
 use holm_raft_core::probe::{self, Probe};
 use holm_raft_core::{EntryId, Index, LogTime, bug};
 use holm_state::codec::{self, Layout};
-use holm_state::context::ApplyContext;
+use holm_state::context::{ApplyContext, Notes};
 use holm_state::digest::digest;
 use holm_state::durable::{AnyView, ViewUse};
 use holm_state::hash::{StateHash, StateHasher};
@@ -63,6 +63,8 @@ pub(crate) struct Replica<S> {
     expiry: ExpirySchedule,
     /// Whether a call has shown that the database does not implement `due`.
     has_default_due: bool,
+    /// Whether a call has shown that the database implements `advance`.
+    has_own_advance: bool,
     /// Lets a test cluster see the state after each command.
     pub(crate) observer: Option<Observer<S>>,
     /// Set when the replica is opened, if the state is in a database.
@@ -76,6 +78,7 @@ impl<S: StateMachine> Replica<S> {
             context: system.with_state(|system, _| system.apply_context()),
             expiry: ExpirySchedule::default(),
             has_default_due: false,
+            has_own_advance: false,
             system,
             has_logged_reply_error: false,
             leftover_error: None,
@@ -93,6 +96,17 @@ impl<S: StateMachine> Replica<S> {
             _ if S::STATE_VERSION == 0 => Layout::new(0, 0),
             _ => Layout::new(self.system.version(), S::STATE_VERSION),
         }
+    }
+
+    /// Runs `work`, which changes the state, under the current rules. Records what the state's
+    /// collections note meanwhile.
+    fn in_context<T>(&mut self, work: impl FnOnce(&mut Self) -> T) -> T {
+        let (result, notes) = Notes::collect(|| self.context.run(|| work(self)));
+        self.expiry.note(notes.expiry);
+        if let Some(has_backlog) = notes.has_backlog {
+            self.system.has_backlog.store(has_backlog, Ordering::Relaxed);
+        }
+        result
     }
 
     fn update_context(&mut self) {
@@ -128,7 +142,8 @@ impl<S: StateMachine> Replica<S> {
 
         let due = self.due()?;
         self.system.set_app_expiry(self.expiry.next(due));
-        self.system.is_overdue.store(self.expiry.is_overdue(), Ordering::Relaxed);
+        let is_overdue = self.expiry.is_overdue() || self.lacks_due();
+        self.system.is_overdue.store(is_overdue, Ordering::Relaxed);
         Ok(())
     }
 
@@ -264,7 +279,7 @@ impl<S: StateMachine> Replica<S> {
             Err(error) => return Ok(Err(error)),
         }
 
-        self.context.run(|| self.apply_new(envelope, index, now, observe))
+        self.in_context(|replica| replica.apply_new(envelope, index, now, observe))
     }
 
     /// Applies a committed command that is not a retry, and caches its reply. The inner error goes
@@ -461,13 +476,14 @@ impl<S: StateMachine> Replica<S> {
         };
 
         let (result, is_default) = database.0.advance(to);
-        result.map_err(ReplicaError::database("advance"))?;
+        self.has_own_advance = !is_default;
+        result.map_err(ReplicaError::database("advance"))
+    }
 
-        // A database can't be copied, so `open` could not try its `advance`.
-        if !is_default && self.has_default_due {
-            return Err(ReplicaError::MissingDue);
-        }
-        Ok(())
+    /// Returns whether calls have shown that a database has `advance` but no `due`. It can't be
+    /// copied, so `open` could not try that.
+    const fn lacks_due(&self) -> bool {
+        self.has_own_advance && self.has_default_due
     }
 
     /// Raises the state to this build's version, as an entry at `index` would.
@@ -478,7 +494,7 @@ impl<S: StateMachine> Replica<S> {
     ) -> Result<(), ReplicaError> {
         if self.system.version() < S::STATE_VERSION {
             let command = system::Command::RaiseVersion(S::STATE_VERSION).encode();
-            self.context.run(|| self.apply_system(&command, index, now))?;
+            self.in_context(|replica| replica.apply_system(&command, index, now))?;
         }
         Ok(())
     }
@@ -499,6 +515,9 @@ impl<S: StateMachine> Replica<S> {
                 }
                 None => self.state.on_upgrade(version),
             }
+
+            // The upgrade may have replaced an outbox.
+            self.system.has_backlog.store(false, Ordering::Relaxed);
 
             // The replay after a restart does not log the upgrade again.
             if !self.system.may_have_applied(index) {

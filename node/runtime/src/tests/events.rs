@@ -2,7 +2,7 @@
 
 use crate::health::diagnosis::ProblemCode;
 use crate::testing::{Cluster, wait_until};
-use crate::{Node, Outbox, ReadOptions, StateMachine, Stop};
+use crate::{Node, Outbox, ReadOptions, StateMachine, StateProblem, Stop};
 use holm_state::outbox::read::{GapCause, keeps_pending};
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
@@ -89,7 +89,9 @@ async fn subscription_reports_each_long_outage_once_and_loses_nothing() {
         assert_eq!((gap.cause, gap.resumes_after), (GapCause::Outage, position));
         assert!(timeout(LONG, events.next()).await.is_err());
 
+        // The subscriber does not wait while its member is connected.
         cluster.heal();
+        cluster[follower].read(|_| ()).await.unwrap();
         assert_eq!(events.next().await.unwrap().unwrap().position, position + 1);
     }
 }
@@ -249,7 +251,6 @@ async fn backlog_beyond_capacity_is_kept_and_reported() {
     let cluster = Cluster::<Feed>::start(2).await;
     let [leader, follower] = cluster.leader_and_followers().await;
     deliver_to_hung_receiver(&cluster[leader]);
-    wait_until(async || keeps_events(&cluster[leader]).await).await;
 
     let has_backlog = async || {
         let problems = cluster[follower].diagnose().await.problems;
@@ -300,6 +301,49 @@ async fn positions_jump_after_restore_without_on_new_epoch() {
     // The first push comes after the restore's own snapshot is gone.
     cluster[1].snapshot().await.unwrap();
     let node = cluster.restart(1).await;
+    let gap = node.subscribe(|feed| &feed.0, 2).unwrap().next().await.unwrap().unwrap_err();
+    assert_eq!((gap.cause, gap.resumes_after), (GapCause::NewEpoch, 1));
+
     publish(&node, "c").await;
     assert!(last_position(&node).await.unwrap() > last_position(&lost[1]).await.unwrap());
+}
+
+async fn problem_codes(node: &Node<Feed>) -> Vec<ProblemCode> {
+    node.diagnose().await.problems.iter().map(|problem| problem.code).collect()
+}
+
+#[tokio::test(start_paused = true)]
+async fn delivery_on_a_follower_keeps_the_first_events_and_its_absence_is_reported() {
+    let cluster = Cluster::<Feed>::start(3).await;
+    let [leader, follower, _] = cluster.leader_and_followers().await;
+    let node = &cluster[follower];
+
+    // The future is never polled.
+    let delivery = node.deliver(|feed| &feed.0, Command::Delivered, |_| std::future::pending());
+    let _ = node.propose_batch((0..10_001).map(|_| Command::Publish('a'))).await.unwrap();
+    assert_eq!(node.read(|feed| feed.0.pending()).await, Ok(10_001));
+    assert!(problem_codes(node).await.contains(&ProblemCode::DeliveryFault));
+
+    wait_until(async || cluster[leader].state_problem() == Some(StateProblem::Undelivered)).await;
+    drop(delivery);
+    let _ = node.propose(Command::Delivered(10_001)).await.unwrap();
+    wait_until(async || problem_codes(node).await.is_empty()).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn second_delivery_and_ineffective_acknowledgement_are_reported() {
+    let cluster = Cluster::<Feed>::start(1).await;
+    let node = &cluster[1];
+    let fault = async || node.report().deliveries[0].fault.clone().unwrap_or_default();
+
+    let wrong = node.deliver(|feed| &feed.0, |_| Command::Publish('x'), |_| std::future::pending());
+    wait_until(async || fault().await.contains("has no effect")).await;
+    assert!(problem_codes(node).await.contains(&ProblemCode::DeliveryFault));
+    drop(wrong);
+    wait_until(async || node.report().deliveries.is_empty()).await;
+
+    deliver_to_hung_receiver(node);
+    assert_eq!(fault().await, "");
+    deliver_to_hung_receiver(node);
+    assert!(fault().await.contains("two deliveries"));
 }

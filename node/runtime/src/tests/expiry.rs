@@ -2,7 +2,7 @@
 //! a wall clock and without further commands.
 
 use crate::testing::{Cluster, Medium, wait_for_status, wait_until};
-use crate::{Index, Node, OpenError, Position, StateMachine, StateProblem};
+use crate::{Index, Map, Node, OpenError, Position, Since, StateMachine, StateProblem};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -262,4 +262,60 @@ async fn advance_without_due_is_refused() {
     let builder = Cluster::<Stuck>::new(1).builder(1);
     let error = builder.open(WithoutDue::default()).await.err().unwrap();
     assert!(matches!(&error, OpenError::State(why) if why.contains("but not `due`")), "{error}");
+}
+
+/// Its `due` overlooks the map, and its new field is set by `advance` before the field's version.
+#[derive(Clone, Default, Serialize, Deserialize)]
+struct Holds {
+    seats: Map<u8, ()>,
+    #[serde(with = "Since::<1>")]
+    now: Duration,
+}
+
+impl StateMachine for Holds {
+    /// The seat, which is held for as many minutes.
+    type Command = u8;
+    type Reply = ();
+    type Snapshot = Self;
+
+    const STATE_VERSION: u32 = 1;
+
+    fn apply(&mut self, seat: u8) {
+        self.seats.insert_until(seat, (), self.now + Duration::from_mins(seat.into()));
+    }
+
+    fn advance(&mut self, to: Position) {
+        self.now = to.time;
+        self.seats.expire(to.time);
+    }
+
+    fn due(&self) -> Option<Duration> {
+        self.seats.due().min(None)
+    }
+
+    fn snapshot(&self) -> Self {
+        self.clone()
+    }
+
+    fn restore(snapshot: Self) -> Self {
+        snapshot
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn map_expires_although_due_overlooks_it() {
+    let cluster = Cluster::<Holds>::new(1);
+    let cluster = cluster.with_options(|_, builder| builder.upgrade_automatically(false));
+    let mut cluster = cluster.started().await;
+    let seats = async |node: &Node<Holds>| node.read(|holds| holds.seats.len()).await;
+
+    let _ = cluster[1].propose_batch([1, 2, 4]).await.unwrap();
+    tokio::time::sleep(Duration::from_mins(3)).await;
+    assert_eq!(seats(&cluster[1]).await, Ok(1));
+
+    // The snapshot loses nothing, because `advance` sets the field again before the upgrade.
+    cluster[1].snapshot().await.unwrap();
+    let node = cluster.restart(1).await;
+    tokio::time::sleep(Duration::from_mins(2)).await;
+    assert_eq!(seats(&node).await, Ok(0));
 }

@@ -7,6 +7,7 @@
 use super::number_index::NumberIndex;
 use super::table::expiry_ms;
 use super::tree::Tree;
+use crate::context::Notes;
 use serde::de::Error;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use std::borrow::Borrow;
@@ -119,18 +120,20 @@ impl<K: Ord, V> Map<K, V> {
 }
 
 impl<K: Ord + Clone, V: Clone> Map<K, V> {
-    /// Writes a key, and returns its previous value. An existing key keeps its expiry.
+    /// Writes a key, and returns its previous value. The key then has no expiry.
     pub fn insert(&mut self, key: K, value: V) -> Option<V> {
+        self.expiry.remove(&key);
         self.rows.insert(key, value)
     }
 
     /// Writes a key that expires at the log time `expiry`, and returns its previous value.
     pub fn insert_until(&mut self, key: K, value: V, expiry: Duration) -> Option<V> {
+        Notes::add_expiry(Some(expiry));
         self.expiry.insert(key.clone(), expiry_ms(expiry));
         self.rows.insert(key, value)
     }
 
-    /// Returns a key's value, to change it in place.
+    /// Returns a key's value, to change it in place. The key keeps its expiry.
     pub fn get_mut<Q: Ord + ?Sized>(&mut self, key: &Q) -> Option<&mut V>
     where
         K: Borrow<Q>,
@@ -145,6 +148,7 @@ impl<K: Ord + Clone, V: Clone> Map<K, V> {
         K: Borrow<Q>,
     {
         let Some((owned_key, _)) = self.rows.get_key_value(key) else { return false };
+        Notes::add_expiry(expiry);
         match expiry {
             Some(time) => self.expiry.insert(owned_key.clone(), expiry_ms(time)),
             None => _ = self.expiry.remove(key),
@@ -178,6 +182,8 @@ impl<K: Ord + Clone, V: Clone> Map<K, V> {
             let (_, key) = self.expiry.pop_first().expect("a key has expired");
             expired.push(self.rows.remove(&key).expect("only existing keys have an expiry"));
         }
+
+        Notes::add_expiry(self.due());
         expired
     }
 }
@@ -231,7 +237,10 @@ where
         if !expiry.keys().all(|key| rows.contains_key(key)) {
             return Err(D::Error::custom("a missing key of a map has an expiry"));
         }
-        Ok(Self { rows, expiry: expiry.into() })
+
+        let map = Self { rows, expiry: expiry.into() };
+        Notes::add_expiry(map.due());
+        Ok(map)
     }
 }
 
@@ -265,11 +274,11 @@ mod tests {
 
             for (kind, key, number) in steps {
                 let time = Duration::from_millis(number);
-                let (previous, expiry) = model.get(&key).copied().unzip();
+                let previous = model.get(&key).map(|row| row.0);
                 match kind {
                     0 => {
                         prop_assert_eq!(map.insert(key, number), previous);
-                        model.insert(key, (number, expiry.flatten()));
+                        model.insert(key, (number, None));
                     }
                     1 | 2 => {
                         prop_assert_eq!(map.insert_until(key, number, time), previous);

@@ -2,7 +2,7 @@
 
 use crate::collections::number_index::NumberIndex;
 use crate::collections::tree::Tree;
-use crate::context::{ApplyContext, is_comparing};
+use crate::context::{ApplyContext, Notes, is_comparing};
 use holm_raft_core::bug;
 use holm_raft_core::limit::{self, Limit};
 use serde::de::Error;
@@ -218,6 +218,7 @@ impl<K: Ord + Clone + Serialize, V: Clone> Table<K, V> {
     pub fn expire_at(&mut self, key: &K, time: Duration) {
         if self.rows.contains_key(key) {
             bug!(TableExpiryInWrongUnit => return self.expiry.insert(key.clone(), time.as_secs()));
+            Notes::add_expiry(Some(time));
             self.expiry.insert(key.clone(), expiry_ms(time));
         }
     }
@@ -229,6 +230,7 @@ impl<K: Ord + Clone + Serialize, V: Clone> Table<K, V> {
             let (_, key) = self.expiry.pop_first().expect("a key has expired");
             self.change([(key, None)]);
         }
+        Notes::add_expiry(self.due());
     }
 
     /// Makes future revisions continue above `floor`. After a restore or recovery, the next change
@@ -583,7 +585,9 @@ impl<K: Ord + Clone + Serialize, V: Clone> Table<K, V> {
 
         let changes = Self::index_changes(&rows, tombstones.keys());
         let expiry = NumberIndex::from(lifetimes.due);
-        Ok(Self { rows, changes, tombstones, tombstones_max, expiry, revision })
+        let table = Self { rows, changes, tombstones, tombstones_max, expiry, revision };
+        Notes::add_expiry(table.due());
+        Ok(table)
     }
 
     /// Builds the index of all written and removed keys by the revision of their latest change.

@@ -100,8 +100,7 @@ impl History {
                 let surviving = self.events.range(..after).next_back().map_or(0, |(at, _)| *at);
                 self.is_undone(after) && gap.resumes_after == surviving
             }
-            // The outbox has yet to skip the lost positions.
-            GapCause::UnknownPosition => self.is_undone(after),
+            // All positions come from this outbox.
             _ => false,
         };
 

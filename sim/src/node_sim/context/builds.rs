@@ -43,8 +43,19 @@ struct Declared(BTreeMap<u64, Build>);
 
 impl RunState for Declared {}
 
+/// Whether a member has ever declared an older release.
+#[derive(Default)]
+struct HadOldRelease(bool);
+
+impl RunState for HadOldRelease {}
+
+pub(crate) fn had_old_release() -> bool {
+    HadOldRelease::with(|HadOldRelease(had)| *had)
+}
+
 /// Sets the build of a member's next process.
 pub(crate) fn declare(member: u64, build: Build) {
+    HadOldRelease::with(|HadOldRelease(had)| *had |= build.release != Release::Current);
     if build != of(member) {
         trace_note(|| format!("member {member} declares {build}"));
     }

@@ -12,6 +12,7 @@ use crate::node_sim::schedule::STATE_VERSION;
 use crate::node_sim::world::disk_faults::{sync_time, was_full};
 use crate::node_sim::world::host::CLUSTER_NAME;
 use crate::node_sim::world::member::{Member, configured};
+use holm_runtime::health::delivery::DeliveryReport;
 use holm_runtime::health::report::{MemberReport, StateReport};
 use holm_runtime::health::write_health::WriteHealth;
 use holm_runtime::members::{IncarnationNumber, MemberRole};
@@ -89,8 +90,15 @@ impl Truth<'_> {
                 },
                 "store" => self.compare_store(report),
                 "deliveries" => {
-                    let delivers = status.role() == Role::Leader && self.plan.has_action("publish");
-                    unless(!report.deliveries.is_empty() && !delivers, "the member delivers none")
+                    let is_wrong = |delivery: &DeliveryReport| {
+                        !self.plan.has_action("publish")
+                            || delivery.fault.is_some()
+                            || (delivery.pending > 0 && status.role() != Role::Leader)
+                    };
+                    unless(
+                        report.deliveries.iter().any(is_wrong),
+                        "the member has no such delivery",
+                    )
                 }
 
                 // `compare_files` has these rules.

@@ -197,8 +197,8 @@ async fn check_items(
     let unused = tickets.issue(Duration::from_millis(ticket), b"").await?.reveal();
     let used = tickets.issue(Duration::from_millis(1_000), b"").await?.reveal();
     tickets.consume(&used, b"ada").await?;
-    let lasting = tickets.issue(Duration::from_millis(2 * TICKET_RETRY_MS), b"").await?.reveal();
-    tickets.consume(&lasting, b"ada").await?;
+    let long = tickets.issue(Duration::from_millis(2 * TICKET_RETRY_MS), b"").await?.reveal();
+    tickets.consume(&long, b"ada").await?;
 
     let keyed = ProposeOptions { key: Some("key".into()), timeout: None };
     let add = |by| node.propose_with(Command::Add { name: "sum".into(), by }, keyed.clone());
@@ -234,9 +234,9 @@ async fn check_items(
             ("a ticket", ticket, is_late_use || tickets.count_valid().await? == 1),
             ("a ticket's retry", TICKET_RETRY_MS, tickets.consume(&used, b"ada").await.is_ok()),
             (
-                "a lasting ticket's retry",
+                "a long-lived ticket's retry",
                 TICKET_RETRY_MS,
-                tickets.consume(&lasting, b"ada").await.is_ok(),
+                tickets.consume(&long, b"ada").await.is_ok(),
             ),
             ("an idempotency key", retention, add(1).await? == first),
             ("another command's idempotency key", 0, add(2).await != Err(Error::KeyReused)),

@@ -5,6 +5,7 @@ use super::register::{Change, Command, Register};
 use crate::common::random::Random;
 use crate::node_sim::checkers::events::{AT_LEAST_ONCE, History};
 use crate::node_sim::context::RunState;
+use crate::node_sim::context::builds;
 use crate::node_sim::context::conditions::setting;
 use crate::node_sim::context::findings::report;
 use crate::node_sim::schedule::streams;
@@ -54,8 +55,10 @@ async fn send(mut batch: Batch<u64>, latency_ms_max: u64, mut random: Random) ->
         return Err("the request is lost".into());
     }
 
-    if batch.gap.is_some() && setting(|settings| settings.outbox_rejects) {
-        report!(AT_LEAST_ONCE, "events are lost, although a full outbox rejects commands");
+    // Beside an older release, only `is_full` prevents a loss.
+    let must_keep = setting(|settings| settings.outbox_rejects) || !builds::had_old_release();
+    if batch.gap.is_some() && must_keep {
+        report!(AT_LEAST_ONCE, "the outbox has dropped undelivered events");
     }
 
     let events_max =

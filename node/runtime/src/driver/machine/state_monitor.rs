@@ -100,11 +100,10 @@ impl StateMonitor {
         let snapshot_problem =
             snapshot_error.map(|reason| StateProblem::CannotSnapshot(reason.into()));
         let problem = cx.problem.clone().or_else(|| self.divergence.clone()).or(snapshot_problem);
-        let is_overdue = cx.system.is_overdue.load(Ordering::Relaxed);
-        let problem = problem.or(is_overdue.then_some(StateProblem::Overdue));
+        let problem = problem.or_else(|| find_slip(cx));
         if problem != self.published {
-            if problem == Some(StateProblem::Overdue) {
-                tracing::error!(node = cx.config.node, "{}", StateProblem::Overdue);
+            if let Some(slip @ (StateProblem::Overdue | StateProblem::Undelivered)) = &problem {
+                tracing::error!(node = cx.config.node, "{slip}");
             }
             cx.report.write().set_state_problem(problem.clone());
             self.published = problem;
@@ -167,4 +166,17 @@ impl StateMonitor {
             is_stalled.then_some(StateProblem::Stalled)
         }
     }
+}
+
+/// Returns a mistake of the application that the applier has noticed. All members have it, so it is
+/// no reason to change the leader.
+fn find_slip(cx: &Context) -> Option<StateProblem> {
+    if cx.system.is_overdue.load(Ordering::Relaxed) {
+        return Some(StateProblem::Overdue);
+    }
+
+    // A delivery reports its own backlog.
+    let has_backlog = cx.system.has_backlog.load(Ordering::Relaxed);
+    (has_backlog && cx.report.read().active_deliveries.is_empty())
+        .then_some(StateProblem::Undelivered)
 }

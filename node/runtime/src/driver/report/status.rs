@@ -200,7 +200,7 @@ impl Reporter {
         let can_apply = status.disk.state == DiskState::Ok
             && status.role() != Role::Diverged
             && !cx.problem.as_ref().is_some_and(StateProblem::blocks_requests);
-        cx.system.set_outage(leader.is_none() || !can_apply);
+        cx.system.outage.set(leader.is_none() || !can_apply);
 
         let witness = witness_status(cx, overview, situation.as_ref());
         self.send_status(cx, status, |report| {

@@ -2,13 +2,13 @@
 //! to a handler.
 
 use super::progress::Progress;
-use super::{Selector, outbox_selector};
+use super::retention::{Retention, RetentionTask};
+use super::{Acknowledgement, Selector, outbox_selector};
 use crate::cluster::error::Error;
 use crate::config::stop::Stop;
 use crate::driver::requests::memory_budget::MemoryBudget;
-use crate::handle::read::{Consistency, ReadOptions, Watch};
-use crate::handle::{Deadline, Handle, Leadership};
-use crate::state::system::Command;
+use crate::handle::read::Watch;
+use crate::handle::{Handle, Leadership};
 use holm_raft_core::bug;
 use holm_raft_core::limit::Limit;
 use holm_state::outbox::read::{
@@ -16,11 +16,10 @@ use holm_state::outbox::read::{
 };
 use holm_state::{Outbox, StateMachine, StateResult};
 use std::any::type_name;
-use std::convert::Infallible;
 use std::future::poll_fn;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::pin::{Pin, pin};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::task::Poll;
 use std::time::Duration;
 
@@ -29,26 +28,18 @@ const BACKOFF_MAX: Duration = Duration::from_secs(10);
 
 type HandlerFuture = Pin<Box<dyn Future<Output = StateResult<()>> + Send>>;
 
-/// The application's function that builds an acknowledging command, which need not be `Sync`.
-struct Acknowledgement<C>(Arc<Mutex<dyn Fn(u64) -> C + Send>>);
-
-impl<C> Acknowledgement<C> {
-    fn command(&self, position: u64) -> C {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)(position)
-    }
-}
-
 /// The state of one call of [`Node::deliver`](crate::Node::deliver).
 pub(crate) struct Delivery<S: StateMachine, E> {
     node: Handle,
     /// With a budget of its own, delivery can't be starved of watches by subscribers.
     watch_budget: Arc<MemoryBudget>,
     select: Selector<S, E>,
-    acknowledgement: Acknowledgement<S::Command>,
+    acknowledgement: Arc<Acknowledgement<S::Command>>,
+    progress: Arc<Progress>,
+    _retention: RetentionTask,
     handler: Box<dyn FnMut(Batch<E>) -> HandlerFuture + Send>,
     /// The gap before the previous batch, if it had one.
     last_gap: Option<Gap>,
-    has_reported_ignored_command: bool,
 }
 
 impl<S: StateMachine, E: Clone + Send + Sync + 'static> Delivery<S, E> {
@@ -58,54 +49,46 @@ impl<S: StateMachine, E: Clone + Send + Sync + 'static> Delivery<S, E> {
         acknowledge: impl Fn(u64) -> S::Command + Send + 'static,
         mut handler: impl FnMut(Batch<E>) -> F + Send + 'static,
     ) -> Self {
+        let first_command = postcard::to_stdvec(&acknowledge(0)).ok();
+        let progress = Arc::new(Progress::register(&node.report, type_name::<E>(), first_command));
+        let select = outbox_selector(node, select);
+        let acknowledgement = Arc::new(Acknowledgement(Mutex::new(Box::new(acknowledge))));
+
+        let retention = Retention {
+            node: node.clone(),
+            select: Arc::clone(&select),
+            acknowledgement: Arc::clone(&acknowledgement),
+            progress: Arc::clone(&progress),
+        };
         Self {
             node: node.clone(),
             watch_budget: MemoryBudget::new(Limit::Watches, 1),
-            select: outbox_selector(select),
-            acknowledgement: Acknowledgement(Arc::new(Mutex::new(acknowledge))),
+            select,
+            acknowledgement,
+            progress,
+            _retention: retention.spawn(),
             handler: Box::new(move |batch| -> HandlerFuture { Box::pin(handler(batch)) }),
             last_gap: None,
-            has_reported_ignored_command: false,
         }
     }
 
     /// Delivers events whenever the member leads, until it has stopped.
     pub(crate) async fn run(mut self) -> Stop {
+        let progress = Arc::clone(&self.progress);
+
         // Only a witness and a stopped member can never lead.
         while let Ok(leadership) = Leadership::wait(&self.node).await {
-            let progress = Progress::register(&self.node.report, type_name::<E>());
             let reporting = self.report_backlog(&progress);
-            let keeping = self.keep_pending_events(&leadership);
             tokio::select! {
                 biased;
                 () = leadership.ended() => {}
-                never = keeping => match never {},
                 () = reporting => {}
                 () = self.deliver_in_term(&leadership, &progress) => {}
             }
+            progress.end_term();
             bug!(DeliveryEndsWithFirstTerm => break);
         }
         self.node.stopped().await
-    }
-
-    /// Makes the outbox keep its unacknowledged events, as soon as all members support that. The
-    /// first acknowledgement would do so too, but the receiver may be down until then.
-    fn keep_pending_events<'a>(
-        &self,
-        leadership: &'a Leadership<S>,
-    ) -> impl Future<Output = Infallible> + use<'a, S, E> {
-        let node = self.node.clone();
-        let select = Arc::clone(&self.select);
-        let acknowledgement = Acknowledgement(Arc::clone(&self.acknowledgement.0));
-
-        async move {
-            let mut pause = BACKOFF_MIN;
-            while try_to_keep(&node, leadership, &select, &acknowledgement).await != Ok(true) {
-                tokio::time::sleep(pause).await;
-                pause = BACKOFF_MAX.min(2 * pause);
-            }
-            std::future::pending().await
-        }
     }
 
     /// Follows the outbox, also while the handler hangs. Completes only if the member is stopping.
@@ -118,16 +101,24 @@ impl<S: StateMachine, E: Clone + Send + Sync + 'static> Delivery<S, E> {
         let budget = MemoryBudget::new(Limit::Watches, 1);
         let watch = Watch::new(&self.node, &budget, move |state: &S| {
             let outbox = select(state);
-            let backlog = (acknowledged(&outbox), outbox.pending(), outbox.capacity());
+            let backlog = (
+                acknowledged(&outbox),
+                outbox.pending(),
+                outbox.capacity(),
+                keeps_pending(&outbox),
+            );
             (previous.replace(backlog) != Some(backlog)).then_some(backlog)
         });
 
         async move {
             let Ok(mut watch) = watch else { return };
             let mut reported = None;
-            while let Some((position, pending, capacity)) = watch.next().await {
+            while let Some((position, pending, capacity, keeps_pending)) = watch.next().await {
                 if reported.replace(position).is_some_and(|earlier| earlier < position) {
                     progress.record_acknowledgement();
+                }
+                if keeps_pending {
+                    progress.set_retention(true);
                 }
                 progress.set_pending(pending, capacity);
             }
@@ -178,12 +169,8 @@ impl<S: StateMachine, E: Clone + Send + Sync + 'static> Delivery<S, E> {
 
         loop {
             let outbox = watch.next().await?;
-            if acknowledged(&outbox) < delivered && !self.has_reported_ignored_command {
-                self.has_reported_ignored_command = true;
-                tracing::error!(
-                    "the acknowledgement of events had no effect, so each leader will repeat \
-                     them; apply its command with `Outbox::acknowledge`"
-                );
+            if acknowledged(&outbox) < delivered {
+                self.progress.record_ignored_acknowledgement();
             }
 
             if let Some(batch) = next_batch(&outbox, delivered, count) {
@@ -239,31 +226,6 @@ impl<S: StateMachine, E: Clone + Send + Sync + 'static> Delivery<S, E> {
             backoff.pause_after(error.to_string()).await;
         }
     }
-}
-
-/// One attempt of [`Delivery::keep_pending_events`]. Returns `false` beside a member of 0.1.6.
-async fn try_to_keep<S: StateMachine, E: Send + Sync + 'static>(
-    node: &Handle,
-    leadership: &Leadership<S>,
-    select: &Selector<S, E>,
-    acknowledgement: &Acknowledgement<S::Command>,
-) -> Result<bool, Error> {
-    let select = Arc::clone(select);
-    let options = ReadOptions { consistency: Consistency::Local, timeout: None };
-    let outbox = node.read_with(options, move |state: &S| select(state)).await?.value;
-    if keeps_pending(&outbox) {
-        return Ok(true);
-    }
-
-    if !node.system.with_state(|state, _| state.apply_context().keeps_pending_events) {
-        if !node.may_use_level_5(&Deadline::new(node.default_timeout())).await? {
-            return Ok(false);
-        }
-        let _ = node.propose_system(&Command::RaiseProtocol).await?;
-    }
-
-    let _ = leadership.propose(acknowledgement.command(acknowledged(&outbox))).await?;
-    Ok(true)
 }
 
 /// Spaces out the retries of an operation, and reports its failures.

@@ -1,6 +1,6 @@
 //! [`Progress`], a delivery's entry in the member's report.
 
-use crate::health::delivery::DeliveryReport;
+use crate::health::delivery::{ActiveDelivery, DeliveryReport, IGNORED};
 use crate::health::report::SharedReport;
 use tokio::time::Instant;
 
@@ -13,42 +13,75 @@ pub(super) struct Progress {
 }
 
 impl Progress {
-    pub(super) fn register(report: &SharedReport, event_type: &str) -> Self {
-        let delivery =
-            DeliveryReport { event_type: event_type.into(), ..DeliveryReport::default() };
+    /// `first_command` is the encoded acknowledgement of the position 0.
+    pub(super) fn register(
+        report: &SharedReport,
+        event_type: &str,
+        first_command: Option<Vec<u8>>,
+    ) -> Self {
+        let delivery = ActiveDelivery {
+            report: DeliveryReport { event_type: event_type.into(), ..DeliveryReport::default() },
+            waiting_since: None,
+            first_command,
+            is_retention_ignored: false,
+            is_acknowledgement_ignored: false,
+        };
+
         let deliveries = &mut report.write().active_deliveries;
         let key = deliveries.last_key_value().map_or(0, |(last, _)| last + 1);
-        deliveries.insert(key, (delivery, Instant::now()));
+        deliveries.insert(key, delivery);
         Self { report: report.clone(), key }
     }
 
     /// Records the number of pending events. The first of them starts a wait.
     pub(super) fn set_pending(&self, pending: usize, capacity: usize) {
-        self.update(|delivery, waiting_since| {
-            if delivery.pending == 0 {
-                *waiting_since = Instant::now();
-            }
-            delivery.pending = pending as u64;
-            delivery.capacity = capacity as u64;
+        self.update(|delivery| {
+            let since = delivery.waiting_since.unwrap_or_else(Instant::now);
+            delivery.waiting_since = (pending > 0).then_some(since);
+            delivery.report.pending = pending as u64;
+            delivery.report.capacity = capacity as u64;
         });
     }
 
     pub(super) fn record_acknowledgement(&self) {
-        self.update(|delivery, waiting_since| {
-            delivery.last_error = None;
-            *waiting_since = Instant::now();
+        self.update(|delivery| {
+            delivery.report.last_error = None;
+            delivery.waiting_since = None;
         });
     }
 
     pub(super) fn record_error(&self, error: &str) {
         let error = error.chars().take(ERROR_CHARS_MAX).collect();
-        self.update(|delivery, _| delivery.last_error = Some(error));
+        self.update(|delivery| delivery.report.last_error = Some(error));
     }
 
-    fn update(&self, change: impl FnOnce(&mut DeliveryReport, &mut Instant)) {
-        let deliveries = &mut self.report.write().active_deliveries;
-        let (delivery, waiting_since) = deliveries.get_mut(&self.key).expect("it is registered");
-        change(delivery, waiting_since);
+    /// Records whether the outbox keeps its events, once an acknowledgement should have made it.
+    pub(super) fn set_retention(&self, keeps_pending: bool) {
+        self.update(|delivery| delivery.is_retention_ignored = !keeps_pending);
+        if !keeps_pending {
+            tracing::error!("{IGNORED}");
+        }
+    }
+
+    pub(super) fn record_ignored_acknowledgement(&self) {
+        if !self
+            .update(|delivery| std::mem::replace(&mut delivery.is_acknowledgement_ignored, true))
+        {
+            tracing::error!("{IGNORED}");
+        }
+    }
+
+    /// Forgets what only a leader knows.
+    pub(super) fn end_term(&self) {
+        self.record_acknowledgement();
+        self.update(|delivery| {
+            delivery.report.pending = 0;
+            delivery.is_acknowledgement_ignored = false;
+        });
+    }
+
+    fn update<T>(&self, change: impl FnOnce(&mut ActiveDelivery) -> T) -> T {
+        change(self.report.write().active_deliveries.get_mut(&self.key).expect("it is registered"))
     }
 }
 

@@ -25,8 +25,8 @@ pub struct Subscription<S: StateMachine, E> {
     watch: Watch<S, Outbox<E>>,
     position: u64,
     phase: Phase<E>,
-    /// Completes when the member's next outage is to be reported.
-    outage: Pin<Box<dyn Future<Output = ()> + Send + Sync>>,
+    /// Completes when the member's next outage is to be reported, with its number.
+    outage: Pin<Box<dyn Future<Output = u64> + Send + Sync>>,
 }
 
 enum Phase<E> {
@@ -47,7 +47,7 @@ impl<S: StateMachine, E: Clone + Send + Sync + 'static> Subscription<S, E> {
         select: impl Fn(&S) -> &Outbox<E> + Send + Sync + 'static,
         after: u64,
     ) -> Result<Self, Error> {
-        let select = outbox_selector(select);
+        let select = outbox_selector(node, select);
 
         let watched = Arc::clone(&select);
         let mut seen = None;
@@ -58,7 +58,7 @@ impl<S: StateMachine, E: Clone + Send + Sync + 'static> Subscription<S, E> {
         })?;
 
         let node = WeakHandle::downgrade(node);
-        let outage = Box::pin(wait_for_long_outage(node.clone()));
+        let outage = Box::pin(wait_for_long_outage(node.clone(), None));
         Ok(Self { node, select, watch, position: after, phase: Phase::Watching, outage })
     }
 
@@ -91,13 +91,8 @@ impl<S: StateMachine, E: Clone + Send + Sync + 'static> Subscription<S, E> {
         }
 
         bug!(SubscriptionHidesOutage => return Poll::Pending);
-        ready!(self.outage.as_mut().poll(cx));
-
-        let node = self.node.clone();
-        self.outage = Box::pin(async move {
-            node.shared.system.wait_for_outage(false).await;
-            wait_for_long_outage(node).await;
-        });
+        let reported = ready!(self.outage.as_mut().poll(cx));
+        self.outage = Box::pin(wait_for_long_outage(self.node.clone(), Some(reported)));
         Poll::Ready(Some(Err(outage_at(self.position))))
     }
 
@@ -161,18 +156,18 @@ impl<S: StateMachine, E: Clone + Send + Sync + 'static> Subscription<S, E> {
     }
 }
 
-/// Completes once the member has had an outage for a whole request timeout.
-async fn wait_for_long_outage(node: WeakHandle) {
-    let system = &node.shared.system;
+/// Waits until an outage other than the `reported` one has lasted for a whole request timeout.
+async fn wait_for_long_outage(node: WeakHandle, reported: Option<u64>) -> u64 {
+    let outage = &node.shared.system.outage;
     loop {
-        system.wait_for_outage(true).await;
+        let number = outage.wait_for_other(reported).await;
 
         // The subscription of a stopped member ends instead.
         let Some(limit) = node.upgrade().map(|node| node.default_timeout()) else {
             return std::future::pending().await;
         };
-        if tokio::time::timeout(limit, system.wait_for_outage(false)).await.is_err() {
-            return;
+        if tokio::time::timeout(limit, outage.wait_for_end(number)).await.is_err() {
+            return number;
         }
     }
 }

@@ -56,6 +56,8 @@ pub(crate) struct Settings {
     pub(crate) fingerprint: Option<Fingerprint>,
     /// The version to which the member lets the cluster rise without `Node::raise_version`.
     pub(crate) automatic_version: u32,
+    /// Whether commands wait until the outboxes of new deliveries keep their events.
+    pub(crate) waits_for_deliveries: bool,
 }
 
 impl Settings {
@@ -71,6 +73,7 @@ impl Settings {
             leader_term: None,
             fingerprint: None,
             automatic_version: 0,
+            waits_for_deliveries: true,
         }
     }
 }

@@ -7,7 +7,7 @@ use crate::config::metrics::CredentialKind;
 use crate::handle::{Deadline, Handle};
 use crate::state::envelope::{Body, Dedup};
 use crate::state::replica;
-use crate::state::reply::{AnyApplied, Applied};
+use crate::state::reply::{AnyApplied, Applied, RequestError};
 use crate::state::system::claims::is_valid_key;
 use crate::state::system::{Command, Reply};
 use bytes::Bytes;
@@ -62,6 +62,13 @@ impl Handle {
             // Holm's own state is not affected by a divergence of the application's.
             if !matches!(body, Body::System(_)) {
                 self.refuse_if_outvoted()?;
+
+                // The commands may push more events than an outbox would keep so far.
+                let starting = &self.system.starting_deliveries;
+                if !starting.is_empty() && self.settings.waits_for_deliveries {
+                    let waited = Box::pin(deadline.run(starting.wait_until_empty())).await;
+                    waited.ok_or_else(|| self.request_error(&deadline, RequestError::Refused))?;
+                }
             }
 
             // A member of an earlier version could not apply the commands.

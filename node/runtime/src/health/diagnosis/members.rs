@@ -28,6 +28,9 @@ impl Cluster<'_> {
         problems.extend(capacity::find_low_disk(self.reports[&id]));
         problems.extend(deliveries::find_stalled(self.reports[&id]));
         problems.extend(deliveries::find_backlogs(self.reports[&id]));
+        if let Some(leader) = self.latest.leader.and_then(|leader| self.reports.get(&leader)) {
+            problems.extend(deliveries::find_faults(self.reports[&id], leader));
+        }
 
         // The error in a member's own row is the problem of its state machine.
         if let Some(error) = last_error(status, id) {

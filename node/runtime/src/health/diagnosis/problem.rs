@@ -198,6 +198,8 @@ pub enum ProblemCode {
     DuplicateData,
     /// The leader's undelivered events exceed the capacity of their outbox.
     DeliveryBacklog,
+    /// The program acknowledges events wrongly, or the leader lacks a delivery of other members.
+    DeliveryFault,
 }
 
 impl fmt::Display for Verdict {

@@ -237,7 +237,7 @@ impl<S: StateMachine> Replica<S> {
 
         // A database may have entered the epoch before a restart.
         if !self.is_stored(index) {
-            self.context.run(|| self.call_on_new_epoch(floor))?;
+            self.in_context(|replica| replica.call_on_new_epoch(floor))?;
         }
 
         // Copy Holm's system state, give all claims (leases on keys) the new token, and install the

@@ -9,12 +9,15 @@ use holm_raft_core::{Index, LogTime, bug};
 use holm_state::codec::Expected;
 use holm_state::compression::Compressor;
 use holm_state::extension::Extension;
-use holm_state::machine::StateMachine;
+use holm_state::machine::{Position, StateMachine};
 use holm_state::version::{with_highest_version, with_version};
 use holm_state::{codec, compression};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use std::io::{self, BufReader, ErrorKind, Read, Write};
+
+/// Upgrades a copy from the given version, after an entry at the given position.
+type Upgrade<T> = fn(T, u32, Option<Position>) -> T;
 
 /// A frozen copy of the replicated state at some index. The encoding is:
 ///
@@ -39,7 +42,9 @@ pub(crate) struct Frozen<T> {
     /// [`restore_and_copy`] for the state machine.
     restore: fn(T) -> T,
     /// [`upgrade_and_copy`] for the state machine, unless the snapshot may omit a set field.
-    pub(super) upgrade: Option<fn(T, u32) -> T>,
+    pub(super) upgrade: Option<Upgrade<T>>,
+    /// A position at which the upgrade could follow.
+    next: Position,
     version: u8,
 }
 
@@ -101,7 +106,7 @@ impl<T: Serialize + DeserializeOwned + Send + 'static> Frozen<T> {
             && version < highest_version
             && highest_version <= self.supported_version
         {
-            let upgrade = |state| upgrade(state, version);
+            let upgrade = |state| upgrade(state, version, Some(self.next));
             codec::check_upgrade_keeps_fields(&self.state, version, upgrade).map_err(to_error)?;
         }
 
@@ -190,11 +195,17 @@ pub(crate) fn restore_and_copy<S: StateMachine>(snapshot: S::Snapshot) -> S::Sna
 }
 
 /// Returns the snapshot of a member that has loaded `snapshot` at `version`, and then upgraded it.
+/// In a running cluster, `advance` first gets the position `at` of the upgrade.
 pub(super) fn upgrade_and_copy<S: StateMachine>(
     snapshot: S::Snapshot,
     version: u32,
+    at: Option<Position>,
 ) -> S::Snapshot {
     let mut state = S::restore(snapshot);
+    if let Some(position) = at {
+        state.advance(position);
+    }
+
     for previous in version..S::STATE_VERSION {
         state.on_upgrade(previous + 1);
     }
@@ -226,6 +237,7 @@ impl<S: StateMachine> Replica<S> {
             supported_version: S::STATE_VERSION,
             restore,
             upgrade: Some(upgrade_and_copy::<S>),
+            next: self.system.with_state(|_, last| Position::of(last.index.next(), last.time)),
             version,
         }
     }
@@ -268,7 +280,7 @@ impl<S: StateMachine> Replica<S> {
                 let reason = "only one of the two builds keeps its state in a database".to_owned();
                 return Err(ReplicaError::Snapshot { reason });
             }
-            (_, false) => self.restore_in_memory(bytes)?,
+            (_, false) => self.in_context(|replica| replica.restore_in_memory(bytes))?,
         };
         self.replace_own_state(own, index, time)
     }

@@ -167,7 +167,8 @@ impl<S: StateMachine> AnyHarness for Harness<S> {
 
     fn end_batch(&mut self, last: Position) -> Result<(), String> {
         self.strictly(|replica| {
-            replica.end_batch(EntryId::new(Term(1), last.index), log_time(last))
+            replica.end_batch(EntryId::new(Term(1), last.index), log_time(last))?;
+            if replica.lacks_due() { Err(ReplicaError::MissingDue) } else { Ok(()) }
         })
     }
 

@@ -78,7 +78,7 @@ impl<S: StateMachine> Replica<S> {
             return Ok(());
         }
 
-        let upgrade = |state| upgrade_and_copy::<S>(state, 0);
+        let upgrade = |state| upgrade_and_copy::<S>(state, 0, None);
         let result = check_upgrade_keeps_fields(initial, version, upgrade);
         result.map_err(|reason| ReplicaError::InitialField { reason })
     }

@@ -17,6 +17,7 @@ use crate::config::token::TokenHash;
 use crate::health::access::AccessSummary;
 use crate::state::capacity::Capacity;
 use crate::state::retries::RetryCache;
+use crate::state::signals::{Outage, StartingDeliveries};
 use crate::state::system::wrapping::KeyWrapper;
 use crate::state::views::Views;
 use holm_raft_core::{EntryId, Index, LogTime, MemberId, bug};
@@ -56,9 +57,10 @@ pub struct SharedState {
     tokens_revoked: Notify,
     /// Notified when the published status changes.
     pub(crate) status_changed: Notify,
-    /// Whether the member has no leader or can't apply entries, according to that status.
-    has_outage: AtomicBool,
-    outage_changed: Notify,
+    pub(crate) outage: Outage,
+    pub(crate) starting_deliveries: StartingDeliveries,
+    /// Whether an outbox has grown beyond its capacity since the last acknowledgement.
+    pub(crate) has_backlog: AtomicBool,
     /// Whether the application's `advance` keeps leaving something due.
     pub(crate) is_overdue: AtomicBool,
     clock: Arc<dyn Clock>,
@@ -190,8 +192,9 @@ impl SharedState {
             revoked_token_count: AtomicU32::new(0),
             tokens_revoked: Notify::new(),
             status_changed: Notify::new(),
-            has_outage: AtomicBool::new(false),
-            outage_changed: Notify::new(),
+            outage: Outage::default(),
+            starting_deliveries: StartingDeliveries::default(),
+            has_backlog: AtomicBool::new(false),
             is_overdue: AtomicBool::new(false),
             started_ms: clock.now(),
             is_only_voter: AtomicBool::new(false),
@@ -304,24 +307,6 @@ impl SharedState {
         let count = state.revoked_tokens.count();
         if self.revoked_token_count.swap(count, Ordering::AcqRel) != count {
             self.tokens_revoked.notify_waiters();
-        }
-    }
-
-    /// Records whether the member has no leader or can't apply entries.
-    pub(crate) fn set_outage(&self, has_outage: bool) {
-        if self.has_outage.swap(has_outage, Ordering::AcqRel) != has_outage {
-            self.outage_changed.notify_waiters();
-        }
-    }
-
-    /// Waits until [`set_outage`](Self::set_outage) has this value.
-    pub(crate) async fn wait_for_outage(&self, has_outage: bool) {
-        loop {
-            let changed = self.outage_changed.notified();
-            if self.has_outage.load(Ordering::Acquire) == has_outage {
-                return;
-            }
-            changed.await;
         }
     }
 

@@ -244,7 +244,7 @@ impl TicketTable {
         consumer: Vec<u8>,
         now: LogTime,
     ) -> Reply {
-        bug!(TicketRetriedForEver => return self.consume(name, purpose, consumer, now));
+        bug!(TicketRetryUnlimited => return self.consume(name, purpose, consumer, now));
         let used = self.tickets.get(&name).filter(|ticket| ticket.consumer.is_some());
         if used.is_some_and(|ticket| now.0 >= ticket.expires) {
             return Reply::Refused(RejectReason::Used);
