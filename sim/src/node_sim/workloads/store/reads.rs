@@ -224,8 +224,16 @@ fn check_remaining_ttls(node: &Node<Store>, read: &ReadResult<Store>) {
 pub(super) async fn check_final_state(node: &Node<Store>) {
     let member = node.id();
     let committed = with_model(Model::last_index);
-    let read = match request!(idempotent node.read_with(ReadOptions::default(), Store::clone)).await
-    {
+
+    // The member's own announcements of its limit can fill a lowered inbox for an instant.
+    let read = || request!(idempotent node.read_with(ReadOptions::default(), Store::clone));
+    let mut result = read().await;
+    if matches!(result, Err(Error::Busy { .. })) {
+        tokio::time::sleep(std::time::Duration::from_millis(1)).await;
+        result = read().await;
+    }
+
+    let read = match result {
         Ok(read) => read,
         Err(error) => {
             return report!("liveness", "member {member} serves no read: {error}");
