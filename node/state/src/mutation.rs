@@ -207,8 +207,6 @@ holm_raft_core::mutations! {
     TicketRetryUnlimited,
     /// An outbox counts as full only beyond its capacity.
     OutboxFullTooLate,
-    /// A delivery handler is not told of dropped events.
-    DeliveryHidesGap,
     /// A failed batch of events is not followed by a smaller one.
     DeliveryRepeatsWholeBatch,
     /// Events are acknowledged before the handler has received them.

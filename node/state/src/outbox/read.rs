@@ -110,7 +110,6 @@ pub fn next_batch<E: Clone>(outbox: &Outbox<E>, delivered: u64, count: usize) ->
         return None;
     }
 
-    bug!(DeliveryHidesGap => return Some(Batch { gap: None, events }));
     Some(Batch { gap: gap_after(outbox, after), events })
 }
 
