@@ -26,8 +26,8 @@ use tokio::sync::oneshot;
 /// The membership changes that this member has accepted as the leader and has not responded to yet.
 #[derive(Default)]
 pub(crate) struct PendingChanges {
-    /// Changes that were submitted to the Raft core in the current iteration.
-    submitted: BTreeMap<RequestNumber, Requester>,
+    /// Changes that were submitted to the Raft core in the current iteration, with their log lines.
+    submitted: BTreeMap<RequestNumber, (Requester, String)>,
     /// Changes that are in the log but not committed yet.
     appended: Vec<(EntryId, Requester)>,
     /// The number of the latest call from each member, used to drop duplicated calls.
@@ -132,25 +132,28 @@ impl PendingChanges {
         }
     }
 
-    /// Logs a change, and returns the number under which the Raft core will report on it.
+    /// Returns the number under which the Raft core will report on a change.
     fn submit(&mut self, cx: &mut Context, change: &Change, requester: Requester) -> RequestNumber {
-        tracing::info!(node = cx.config.node, "{} member {}", verb(change), change.node());
+        let line = format!("{} member {}", verb(change), change.node());
         let number = cx.next_request_number();
-        self.submitted.insert(number, requester);
+        self.submitted.insert(number, (requester, line));
         number
     }
 
     /// Handles the Raft core's verdict on a submitted change: the entry that it appended, or an
-    /// error.
+    /// error. A refused change is not logged, because its caller retries it many times a second.
     pub(crate) fn on_change_result(
         &mut self,
         cx: &Context,
         number: RequestNumber,
         result: Result<EntryId, ChangeError>,
     ) {
-        let Some(requester) = self.submitted.remove(&number) else { return };
+        let Some((requester, line)) = self.submitted.remove(&number) else { return };
         match result {
-            Ok(id) => self.appended.push((id, requester)),
+            Ok(id) => {
+                tracing::info!(node = cx.config.node, "{line}");
+                self.appended.push((id, requester));
+            }
             Err(error) => respond_to_requester(cx, requester, change_error_response(error)),
         }
     }
@@ -231,16 +234,19 @@ pub(crate) fn readmit_restarted_members(cx: &mut Context) {
     if let Ok(ChangePlan::Begin(steps)) =
         plan_change(cx, &change, config_index, &allow, Attempt::First)
     {
-        tracing::info!(
-            node = cx.config.node,
-            member = change.node(),
-            "readmitting a member that restarted without its log"
-        );
         probe::emit(|| Probe::Readmitting);
 
         let number = cx.next_request_number();
         let expected = Some(config_index);
         cx.raft.step(Input::Change { number, expected, steps, leave: Leave::Automatic });
+
+        if cx.newest_configuration().0 != config_index {
+            tracing::info!(
+                node = cx.config.node,
+                member = change.node(),
+                "readmitting a member that restarted without its log"
+            );
+        }
     }
 }
 
