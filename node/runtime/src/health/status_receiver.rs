@@ -43,6 +43,7 @@ impl StatusReceiver {
     ///
     /// # Errors
     /// If the member has stopped, and `condition` rejects its last status.
+    #[cfg_attr(madsim, expect(clippy::disallowed_methods, reason = "only applications wait"))]
     pub async fn wait_for(
         &mut self,
         mut condition: impl FnMut(&Status) -> bool,

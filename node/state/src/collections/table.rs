@@ -460,7 +460,7 @@ impl<K: Ord + Clone + Serialize> Tombstones<K> {
         Self { bytes: keys.keys().map(encoded_size).sum(), keys: keys.into(), evicted_up_to }
     }
 
-    /// Records that `key` was removed at `revision`, and then [evicts](Self::evict) tombstones.
+    /// Records that `key` was removed at `revision`, and then evicts tombstones.
     pub fn add(&mut self, key: K, revision: u64, count_max: usize, on_evict: impl FnMut(u64, K)) {
         self.bytes += encoded_size(&key);
         self.keys.insert(key, revision);

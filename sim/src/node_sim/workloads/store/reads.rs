@@ -21,7 +21,7 @@ use bytes::Bytes;
 use holm_raft_core::limit::Limit;
 use holm_runtime::store::Store;
 use holm_runtime::store::page::{Cursor, KeyFilter};
-use holm_runtime::{Consistency, Index, Node, ReadOptions, ReadResult};
+use holm_runtime::{Consistency, Error, Index, Node, ReadOptions, ReadResult};
 use std::fmt::{self, Display};
 use std::ops::Bound::Unbounded;
 use std::time::Duration;
@@ -229,7 +229,7 @@ pub(super) async fn check_final_state(node: &Node<Store>) {
     let read = || request!(idempotent node.read_with(ReadOptions::default(), Store::clone));
     let mut result = read().await;
     if matches!(result, Err(Error::Busy { .. })) {
-        tokio::time::sleep(std::time::Duration::from_millis(1)).await;
+        tokio::time::sleep(Duration::from_millis(1)).await;
         result = read().await;
     }
 
