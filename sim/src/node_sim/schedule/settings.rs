@@ -42,7 +42,7 @@ settings! {
     batchers: bool = false;
     /// The number of events that the outbox holds.
     outbox_capacity: u64 = 8, Plain in 1..=100_000;
-    /// Whether a full outbox rejects new events, instead of dropping the oldest.
+    /// Whether a full outbox rejects new events.
     outbox_rejects: bool = false;
     /// The fraction of frames that relays lose.
     relays_lose: u64 = 0, Millionths in 0..=1_000_000;

@@ -225,7 +225,7 @@ pub(super) async fn check_final_state(node: &Node<Store>) {
     let member = node.id();
     let committed = with_model(Model::last_index);
 
-    // The member's own announcements of its limit can fill a lowered inbox for an instant.
+    // A lowered inbox may be full for an instant, and the error says to try again.
     let read = || request!(idempotent node.read_with(ReadOptions::default(), Store::clone));
     let mut result = read().await;
     if matches!(result, Err(Error::Busy { .. })) {
