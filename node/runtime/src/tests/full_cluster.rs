@@ -2,7 +2,7 @@
 
 use crate::health::diagnosis::{ProblemCode, Verdict};
 use crate::store::{Command, Store};
-use crate::testing::Cluster;
+use crate::testing::{Cluster, wait_for_status};
 use std::time::Duration;
 use tokio::time::sleep;
 
@@ -81,4 +81,23 @@ async fn full_members_wake_about_as_rarely_as_others() {
     fill(&cluster).await;
     let full = idle_wake_ups().await;
     assert!(full < usual * 5 / 4, "{full} wake-ups instead of {usual}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn member_without_leader_notices_space_for_snapshot() {
+    let mut cluster = start().await;
+    let [leader, full, _] = cluster.leader_and_followers().await;
+    cluster.stop([full]).await;
+    let _ = cluster[leader].propose(Command::Add { name: "sum".into(), by: 1 }).await.unwrap();
+    cluster[leader].snapshot().await.unwrap();
+
+    cluster.disk(full).set_capacity(0);
+    let node = cluster.open(full).await;
+    wait_for_status(&node, |status| status.disk.state == crate::DiskState::Full).await;
+    cluster.isolate(full);
+    sleep(PERIOD).await;
+    assert_eq!(node.status_now().disk.state, crate::DiskState::Full);
+
+    cluster.disk(full).set_capacity(1 << 30);
+    wait_for_status(&node, |status| status.disk.state == crate::DiskState::Ok).await;
 }

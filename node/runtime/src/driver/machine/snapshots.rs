@@ -58,8 +58,8 @@ pub(crate) struct SnapshotManager {
     /// Chunks from the leader that wait to be written. The Raft core bounds their number.
     incoming: Vec<Chunk>,
     store: StoreJob,
-    /// The last index of the leader's snapshot, if its latest chunk has found no space.
-    unstored_index: Option<Index>,
+    /// The leader's snapshot, if its latest chunk has found no space.
+    unstored: Option<SnapshotId>,
     /// The snapshot that is being sent to each follower. A transfer keeps its snapshot until it
     /// completes, even if a newer snapshot exists.
     outgoing: BTreeMap<NodeId, OutgoingSnapshot>,
@@ -163,7 +163,7 @@ impl SnapshotManager {
             failures: SaveFailures::default(),
             incoming: Vec::new(),
             store: StoreJob::Idle,
-            unstored_index: None,
+            unstored: None,
             outgoing: BTreeMap::new(),
             requests: Vec::new(),
             exporter: (state_kind == StateKind::Database).then(Exporter::default),
@@ -642,10 +642,10 @@ impl SnapshotManager {
     /// snapshot can store no entry either, so its disk counts as full.
     fn report_abort(&mut self, cx: &Context, log: &mut LogWriter) {
         let transfer = self.files.transfer_progress().filter(|_| self.files.transfer_lacks_space());
-        self.unstored_index = transfer.map(|(snapshot, _)| snapshot.last.index);
+        self.unstored = transfer.map(|(snapshot, _)| snapshot);
 
         let Some(reason) = self.files.take_abort_reason() else { return };
-        if self.unstored_index.is_some() {
+        if self.unstored.is_some() {
             log.on_disk_full(cx, &reason);
         } else {
             tracing::warn!(node = cx.config.node, "discarded the leader's snapshot: {reason}");
@@ -653,8 +653,15 @@ impl SnapshotManager {
     }
 
     /// Whether this member needs a snapshot that does not fit. Another leader may send entries.
-    pub(crate) fn lacks_space(&self, cx: &Context) -> bool {
-        self.unstored_index.is_some_and(|index| cx.raft.status_summary().committed < index)
+    pub(crate) fn lacks_space(&mut self, cx: &Context) -> bool {
+        // Without a leader, no further chunk would show that there is space again.
+        self.unstored.take_if(|snapshot| {
+            let space = cx.report.read().disk_space;
+            cx.raft.leader().is_none() && space.is_none_or(|it| it.free_bytes > snapshot.length)
+        });
+
+        let committed = cx.raft.status_summary().committed;
+        self.unstored.is_some_and(|snapshot| committed < snapshot.last.index)
     }
 
     /// Makes the completely received snapshot of the leader the newest one, and returns it. The
