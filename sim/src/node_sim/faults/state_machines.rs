@@ -188,9 +188,13 @@ impl Nemesis {
             return !is_available(source);
         }
 
-        // A founder also discards a database that it can't explain, for which no fault has chosen
-        // a source.
-        let is_source = |other: &Member| other.has_state() && is_available(other.node);
+        // A member also discards a database that it can't explain, for which no fault has chosen a
+        // source. As for any other, the source must have applied what the log has compacted.
+        let compacted_index = cluster::state(member.node).map_or(0, |state| state.start);
+        let is_source = |other: &Member| {
+            let is_recent = other.has_status(|status| status.applied >= compacted_index);
+            other.has_state() && is_recent && is_available(other.node)
+        };
         member.state_problem() == Some(StateProblem::DatabaseLost)
             && !self.members.iter().any(is_source)
     }

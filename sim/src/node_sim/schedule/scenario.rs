@@ -89,9 +89,10 @@ impl Plan {
 
     /// Chooses a cluster that has either a witness, or a spare machine that joins later.
     fn prepare_slow_disks(&mut self, random: &mut Random) {
-        // With these sizes, a run has a few snapshots and new segments.
+        // With these sizes, a run has a few snapshots and new segments. With smaller segments, one
+        // write could span three, whose syncs together reach the limit of a stall.
         self.settings.slow_sync = random.pick(&SLOW_SYNC_MILLIS) * MILLISECOND;
-        self.settings.segment_bytes = 16 << 10;
+        self.settings.segment_bytes = 32 << 10;
         self.settings.snapshot_entries = 50;
 
         let voters = random.pick(&[1, 3, 3, 3, 3, 5]);

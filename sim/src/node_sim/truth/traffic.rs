@@ -6,7 +6,7 @@ use crate::node_sim::checkers::system_model::SystemModel;
 use crate::node_sim::context::RunState;
 use crate::node_sim::context::activity::{self, Activity};
 use crate::node_sim::context::disturbances::Disturbances;
-use crate::node_sim::context::findings::{count_event, ensure};
+use crate::node_sim::context::findings::{count_event, ensure, event_count};
 use crate::node_sim::context::{cluster, timeline};
 use crate::node_sim::world::any_node::with_node;
 use crate::node_sim::world::member::{Member, configured};
@@ -33,6 +33,7 @@ struct Totals {
     entries: u64,
     starts: u64,
     terms: u64,
+    transfers: u64,
     bytes: u64,
     lines: u64,
     snapshots: u64,
@@ -46,6 +47,7 @@ impl Truth<'_> {
             entries: log_time::last_index(),
             starts: sum(Activity::Start),
             terms: cluster::highest_term(),
+            transfers: event_count("transfers by priority"),
             bytes: sum(Activity::Byte),
             lines: sum(Activity::LogLine),
             snapshots: sum(Activity::Snapshot),
@@ -98,7 +100,10 @@ impl Truth<'_> {
         };
         let operations_max =
             if entries_max == 0 { settings.members * CLEANUP_OPERATIONS } else { u64::MAX };
-        let elections_max = if is_quiet { 0 } else { 3 + increase(|it| it.starts) + seconds / 60 };
+
+        // A transfer by priority is an intended election, and the hold time limits their number.
+        let causes = increase(|it| it.starts) + increase(|it| it.transfers);
+        let elections_max = if is_quiet { 0 } else { 3 + causes + seconds / 60 };
 
         // A lasting fault may cause a retry and a line each minute.
         let retries = changes + seconds / 60;

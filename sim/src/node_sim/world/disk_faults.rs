@@ -248,6 +248,7 @@ pub(super) fn decide(member: u64, method: &'static str, file: &str) -> Option<Ef
     }
 
     if !delay.is_zero() {
+        trace_note(|| format!("a call of {method}({file}) takes {delay:?} on member {member}"));
         Disks::with(|disks| disks.job_delay += delay);
     }
     failure
