@@ -117,10 +117,7 @@ impl<S: StateMachine, E: Clone + Send + Sync + 'static> Delivery<S, E> {
                 if reported.replace(position).is_some_and(|earlier| earlier < position) {
                     progress.record_acknowledgement();
                 }
-                if keeps_pending {
-                    progress.set_retention(true);
-                }
-                progress.set_pending(pending, capacity);
+                progress.set_pending(pending, capacity, keeps_pending);
             }
         }
     }

@@ -33,9 +33,11 @@ impl Progress {
         Self { report: report.clone(), key }
     }
 
-    /// Records the number of pending events. The first of them starts a wait.
-    pub(super) fn set_pending(&self, pending: usize, capacity: usize) {
+    /// Records the number of pending events, and whether the outbox keeps them. The first of them
+    /// starts a wait.
+    pub(super) fn set_pending(&self, pending: usize, capacity: usize, keeps_pending: bool) {
         self.update(|delivery| {
+            delivery.is_retention_ignored &= !keeps_pending;
             let since = delivery.waiting_since.unwrap_or_else(Instant::now);
             delivery.waiting_since = (pending > 0).then_some(since);
             delivery.report.pending = pending as u64;

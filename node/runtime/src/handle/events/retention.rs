@@ -54,7 +54,7 @@ impl<S: StateMachine, E: Send + Sync + 'static> Retention<S, E> {
                 Ok(true) | Err(Error::Stopped { .. } | Error::Witness) => return,
                 // The application's proposals would time out too, so they lose nothing by waiting.
                 Err(Error::Unavailable { .. } | Error::Unknown { .. }) => pause = PAUSE_MIN,
-                // The cluster must go on working until it is upgraded, or has space again.
+                // The cluster must continue to work until it is upgraded, or has space again.
                 Ok(false) | Err(_) => drop(starting.take()),
             }
 
