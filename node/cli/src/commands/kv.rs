@@ -1,6 +1,7 @@
 //! `holm kv`: reads, writes, lists, watches, exports and imports keys.
 
 pub(super) mod backup;
+mod existing;
 mod export;
 pub(super) mod export_file;
 mod import;

@@ -1,5 +1,6 @@
 //! `holm kv import`: validates a whole export, then writes its keys in batches.
 
+use super::existing::find_existing;
 use super::export_file::Reader;
 use super::write_request;
 use crate::client::ClientRequest;
@@ -14,7 +15,7 @@ use holm_runtime::store::Put;
 use holm_server::http::{CHANGED_KEYS_MAX, VALUE_BYTES_MAX};
 use serde::Deserialize;
 use serde_json::{Map, json};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::io::{self, BufReader, Read, Seek, SeekFrom, Write};
 use std::path::Path;
@@ -185,7 +186,9 @@ impl Importer<'_> {
             Some(Put { value, ttl_ms }) if bytes > VALUE_BYTES_MAX => {
                 let expect = (self.existing == Existing::Keep).then_some(0);
                 let params = [("expect", expect), ("ttl_ms", ttl_ms)];
-                if self.send(write_request(Method::PUT, &key, &params, value)).await?.is_some() {
+                let request = write_request(Method::PUT, &key, &params, value);
+                if !self.find_kept(&[&key]).await?.is_empty() || self.send(request).await?.is_some()
+                {
                     self.kept += 1;
                 }
                 self.done = self.added;
@@ -199,8 +202,23 @@ impl Importer<'_> {
         }
     }
 
-    /// Sends the batch as one transaction. After a conflict, sends it without the existing keys.
+    /// Returns those of the sorted `keys` that must be kept. Even a write that has no effect is
+    /// logged on every member, so these are not sent.
+    async fn find_kept(&self, keys: &[&str]) -> Result<BTreeSet<String>, Failure> {
+        match self.existing {
+            Existing::Overwrite => Ok(BTreeSet::new()),
+            Existing::Keep => find_existing(self.client_args, keys).await,
+        }
+    }
+
+    /// Sends the batch as one transaction, without the keys that must be kept.
     async fn flush(&mut self) -> Result<(), Failure> {
+        let keys: Vec<_> = self.batch.keys().map(String::as_str).collect();
+        let kept = self.find_kept(&keys).await?;
+        self.batch.retain(|key, _| !kept.contains(key));
+        self.kept += kept.len() as u64;
+
+        // A client may create a key meanwhile, which causes a conflict.
         while !self.batch.is_empty() {
             let request = ClientRequest::idempotent(Method::POST, "/v1/kv", self.encode_batch());
             let Some(Conflict { keys }) = self.send(request).await? else { break };

@@ -200,7 +200,7 @@ pub(super) struct Changes {
 /// The latest change of a key.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Change {
-    key: String,
+    pub(super) key: String,
     pub(super) revision: u64,
     /// The value in base64, or `None` if the key was deleted.
     #[serde(skip_serializing_if = "Option::is_none")]
