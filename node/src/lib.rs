@@ -192,7 +192,8 @@ pub use holm_state::{Outbox, Queryable};
 pub mod backup {
     //! Backups and disaster recovery.
     //!
-    //! [`Node::backup`](crate::Node::backup) creates a [`Backup`] of a running cluster, and
+    //! [`Node::backup`](crate::Node::backup) creates a [`Backup`] of a running cluster,
+    //! [`Node::rotate_backups`](crate::Node::rotate_backups) keeps a directory of them, and
     //! [`restore`] initializes the storages of a new cluster from a backup. If a cluster has
     //! permanently lost its quorum, [`Recovery`] lets a surviving member continue. Both operations
     //! can lose acknowledged commands, and start a new [epoch](crate::Node::epoch). [`import`]
@@ -202,9 +203,10 @@ pub mod backup {
 
     #[doc(inline)]
     pub use holm_runtime::{
-        Backup, BackupError, BackupFile, BackupHeader, BackupVerifier, NodeIds, RecoverError,
-        Recovery, RecoverySummary, Replay, ReplayError, ReplayStep, RestoreError, Restored, Staged,
-        import, import_into, replay, restore, restore_from, stage, stage_from, stage_import,
+        Backup, BackupError, BackupFile, BackupHeader, BackupVerifier, EntryNote, NodeIds,
+        RecoverError, Recovery, RecoverySummary, Replay, ReplayError, ReplayStep, RestoreError,
+        Restored, Rotated, Staged, import, import_into, replay, restore, restore_from, stage,
+        stage_from, stage_import,
     };
 }
 
@@ -295,6 +297,8 @@ pub mod health {
     pub use holm_runtime::health::disk_space::DiskSpace;
     #[doc(inline)]
     pub use holm_runtime::health::error_cause::{ErrorCause, MemberCause};
+    #[doc(inline)]
+    pub use holm_runtime::health::history::UndoHistory;
     pub use holm_runtime::health::report::{
         ClusterReport, MemberReport, MemberResponse, StateReport,
     };

@@ -35,6 +35,8 @@ pub struct Snapshots {
 struct Catalog {
     /// The last index of the newest snapshot.
     newest: Index,
+    /// The last indexes of all snapshots that are not known to be corrupt.
+    kept: Vec<Index>,
     /// The file names of corrupt snapshots.
     corrupt_files: Vec<String>,
     transfer: Transfer,
@@ -148,8 +150,10 @@ impl Snapshots {
         let partial = receiving.as_ref().map(|receiving| receiving.partial().clone());
         let transfer = receiving.map_or(Transfer::None, Transfer::InProgress);
 
+        let intact = names.iter().filter(|name| !corrupt_files.contains(name));
         let catalog = Catalog {
             newest,
+            kept: intact.filter_map(|name| snapshot_index(name)).collect(),
             corrupt_files: corrupt_files.clone(),
             transfer,
             received: None,
@@ -167,6 +171,13 @@ impl Snapshots {
         &self.corrupt_files
     }
 
+    /// Whether a snapshot ends at `index`, and is not known to be corrupt.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn contains(&self, index: Index) -> bool {
+        lock(&self.shared).kept.contains(&index)
+    }
+
     /// The last index of the newest corrupt snapshot that is still on the disk. Saving a snapshot
     /// at or after that index removes all corrupt snapshots.
     #[must_use]
@@ -181,6 +192,7 @@ impl Snapshots {
     /// Any I/O error.
     pub fn remove_older(&self) -> Result<(), Error> {
         let newest = lock(&self.shared).newest;
+        lock(&self.shared).kept.retain(|index| *index == newest);
         let names = self.disk.list().map_err(Error::io("listing", "the snapshots' directory"))?;
         for name in
             names.iter().filter(|name| snapshot_index(name).is_some_and(|index| index < newest))
@@ -431,7 +443,8 @@ fn register_snapshot(disk: &dyn Disk, shared: &Mutex<Catalog>, last: &EntryId) -
     names.retain(|other| snapshot_index(other).is_some_and(|index| index <= newest));
     let (mut surplus, mut intact): (Vec<_>, Vec<_>) =
         names.into_iter().partition(|other| corrupt_names.contains(other));
-    intact.truncate(intact.len().saturating_sub(Snapshots::KEPT));
+    let kept = intact.split_off(intact.len().saturating_sub(Snapshots::KEPT));
+    lock(shared).kept = kept.iter().filter_map(|name| snapshot_index(name)).collect();
     surplus.extend(intact);
 
     // A concurrent job may be removing the same files.

@@ -150,7 +150,10 @@ pub struct Config {
     /// The time for which the reply to a command with an idempotency key is retained. Only time
     /// during which the cluster has a leader counts (log time). Default: 10 min.
     pub idempotency_retention: Duration,
-    /// The number of applied entries after which a snapshot is taken. Default: 50,000.
+    /// The number of applied entries after which a snapshot is taken. The default of 1,000,000
+    /// leaves that to [`snapshot_log_bytes`](Self::snapshot_log_bytes), so that a mistake can be
+    /// undone for weeks. A witness, a member in memory and a database can undo nothing, and take
+    /// that value for 50,000.
     pub snapshot_entries: u64,
     /// The number of bytes of applied entries after which a snapshot is taken, even if there are
     /// fewer than [`snapshot_entries`](Self::snapshot_entries). Each entry counts 64 bytes in
@@ -265,6 +268,7 @@ impl Config {
 
     pub(crate) const DEFAULT_TICK: Duration = Duration::from_millis(10);
     pub(crate) const DEFAULT_REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
+    pub(crate) const DEFAULT_SNAPSHOT_ENTRIES: u64 = 1_000_000;
     pub(crate) const DEFAULT_WATCHES_MAX: usize = 256;
 
     /// Creates the configuration of member `node` with the default settings and its log in memory.
@@ -302,7 +306,7 @@ impl Config {
             idempotency_retention: Duration::from_secs(600),
 
             // Snapshots
-            snapshot_entries: 50_000,
+            snapshot_entries: Self::DEFAULT_SNAPSHOT_ENTRIES,
             snapshot_log_bytes: 64 << 20,
             snapshot_chunk_bytes: 256 << 10,
 

@@ -32,7 +32,7 @@ pub use join::access::fetch_access_rules;
 pub use member::Handle;
 pub(crate) use member::WeakHandle;
 pub use member::calls::RpcError;
-pub use member::client_token::{client_token, with_client_token};
+pub use member::client::{client_token, with_client};
 pub(crate) use member::deadline::{Deadline, Effect};
 pub use member::machine_type::Untyped;
 pub use writes::leadership::Leadership;
@@ -278,7 +278,7 @@ mod tests {
             let (status_sender, status) =
                 watch::channel(Status { leader: Some(1), ..Status::default() });
             let shared = Arc::new(Shared { status, ..Shared::clone(&node.handle) });
-            let handle = Handle { requests, shared, settings: node.handle.settings };
+            let handle = Handle { requests, shared, ..node.handle.clone() };
             let transfer = async move { handle.transfer(to).await };
             let driver = async {
                 let Some(DriverRequest::Membership { reply, .. }) = received.recv().await else {

@@ -8,6 +8,7 @@ pub mod diagnosis;
 pub mod disk_space;
 pub mod error_cause;
 pub mod fault_tolerance;
+pub mod history;
 pub mod report;
 pub mod route;
 pub mod status;

@@ -46,6 +46,7 @@ pub use handle::{
     Verification, join,
 };
 pub use health::fault_tolerance::{FaultTolerance, Loss};
+pub use health::history::UndoHistory;
 pub use health::status::{DiskState, DiskStatus, LinksStatus, MemberStatus, Role, Status};
 pub use health::status_receiver::StatusReceiver;
 pub use health::timeouts::{PeerTimeouts, Timeouts};
@@ -64,7 +65,9 @@ pub use holm_transport::{
     Secret, Stream, Tcp,
 };
 pub use holm_wal::{Disk, Durability, File, Job, JobCallback, Slice};
+pub use state::note::EntryNote;
 pub use state::reply::Applied;
+pub use storage::backup::rotation::Rotated;
 pub use storage::backup::{Backup, BackupError, BackupFile, BackupHeader, BackupVerifier};
 pub use storage::import::{import, import_into, stage_import};
 pub use storage::open::OpenError;

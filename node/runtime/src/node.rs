@@ -16,6 +16,7 @@ use crate::join::{JoinTicket, TicketKind};
 use crate::messages::control::Call;
 use crate::rendezvous::{Claim, ClaimError, Fence, Holder, Placement};
 use crate::session::{Keys, SessionError, SessionOptions, Sessions, TicketError, Tickets};
+use crate::storage::backup::rotation::Rotated;
 use crate::{
     Applied, Backup, Batcher, Client, Consistency, Environment, FaultTolerance, Index, KeyRing,
     Leadership, Metrics, OpenError, Outbox, ReadOptions, ReadResult, SnapshotReport, StateMachine,
@@ -24,6 +25,7 @@ use crate::{
 use bytes::Bytes;
 use holm_state::outbox::read::Batch;
 use std::io::Write;
+use std::path::Path;
 use std::pin::Pin;
 use std::time::Duration;
 use tokio::sync::mpsc;
@@ -139,6 +141,17 @@ impl<S: StateMachine> Node<S> {
     #[must_use]
     pub fn with_fingerprint(&self, fingerprint: impl AsRef<[u8]>) -> Self {
         self.handle.with_fingerprint(fingerprint.as_ref()).into_node()
+    }
+
+    /// Returns a handle to the same member, whose writes name `author` in the log, such as the user
+    /// on whose behalf they are made. `holm inspect log` and a [`replay`](crate::replay) show the
+    /// name beside the date, and `apply` sees neither.
+    ///
+    /// The name is stored in plaintext on every data member, until the log is compacted. With a
+    /// name of more than 200 bytes, each write fails with [`Error::TooLarge`].
+    #[must_use]
+    pub fn with_author(&self, author: impl AsRef<str>) -> Self {
+        self.handle.with_author(author.as_ref()).into_node()
     }
 
     /// Proposes several commands as one log entry, and returns their replies in order. A batch
@@ -625,6 +638,26 @@ impl<S: StateMachine> Node<S> {
         writer: W,
     ) -> Result<(Index, W), Error> {
         self.handle.backup_to(options, writer).await
+    }
+
+    /// Adds a backup to `directory`, and removes all but the last seven. Call it once a day. It
+    /// saves the state of this member, and needs no other member.
+    ///
+    /// - If the application's state, the members and the revoked tokens have had no command since
+    ///   the newest backup, the call only verifies that file.
+    /// - A backup is written only if five times its size and 32 MiB stay free. If the next one
+    ///   would not fit, fewer than seven are kept.
+    /// - An older backup is removed only after the newest is verified and durable. No other file is
+    ///   ever removed, not even a backup from this member's earlier data directory.
+    ///
+    /// The call creates a missing `directory`. As in the data directory, only the owner can read
+    /// what it creates, and Windows needs NTFS. Dropping the future may cancel the backup.
+    ///
+    /// # Errors
+    /// [`Error::Write`] if the directory is in use, lacks space or fails, or as for
+    /// [`backup`](Self::backup).
+    pub async fn rotate_backups(&self, directory: impl AsRef<Path>) -> Result<Rotated, Error> {
+        self.handle.rotate_backups(directory.as_ref().into()).await
     }
 
     /// Compacts this member's log, which discards its undo history and frees the disk space of

@@ -7,6 +7,7 @@ pub(crate) mod capacity;
 pub(crate) mod command_list;
 pub(crate) mod downgrade;
 pub(crate) mod envelope;
+pub(crate) mod note;
 pub mod replica;
 pub mod reply;
 pub mod retries;

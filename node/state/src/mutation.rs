@@ -254,6 +254,12 @@ holm_raft_core::mutations! {
     BackupReportsNextIndex,
     /// A backup omits the table of idempotency keys.
     BackupWithoutRetries,
+    /// A rotation of backups overlooks the application's commands.
+    RotationOverlooksWrites,
+    /// The note of an entry names the leader instead of the member that accepted the request.
+    NoteNamesLeader,
+    /// A member reports that an undo reaches back to the first entry.
+    HistoryIgnoresCompaction,
     /// After a restore, the log continues right after the backup's index.
     NoIndexJump,
     /// After a restore, the terms continue from the backup's.

@@ -177,6 +177,16 @@ fn running_member_is_refused_unless_adapted_in_place() {
 }
 
 #[test]
+fn member_starts_its_backup_timer() {
+    let cluster = TestCluster::new(1, "");
+    install(&cluster, "node1").ok();
+
+    let link = "root/etc/systemd/system/holm@node1.service.wants/holm-backup@node1.timer";
+    let target = cluster.path(link).read_link().unwrap();
+    assert_eq!(target.to_str(), Some("/usr/lib/systemd/system/holm-backup@.timer"));
+}
+
+#[test]
 fn source_keeps_its_data_and_is_retired() {
     let cluster = used_member();
     let before = fingerprint(&cluster, "node1/data");

@@ -1,18 +1,20 @@
 //! `holm inspect log`, `holm backup --at`, and the way from such a backup back into the cluster.
 
-use crate::support::{Clients, Run, TestCluster, assert_contains, poll};
-use serde_json::Value;
+use crate::security::{entry, new_token};
+use crate::support::{Clients, Run, TestCluster, assert_contains, poll, write_file};
+use serde_json::{Value, json};
 use std::fs;
 
-/// Returns the listing of member 1 without its header and ages, once it contains `last`.
+/// Returns the listing of member 1 without its header, dates and authors, once it contains `last`.
 fn listing(cluster: &TestCluster, flags: &str, last: &str) -> Vec<(u64, String)> {
     let line = format!("inspect log --config node1/holm.toml {flags}");
     let text = poll(|| cluster.holm(1, &line).run().stdout, |text| text.contains(last));
     assert!(text.starts_with("member 1 retains the states from index 1 to "), "{text}");
 
+    let action_column = text.lines().nth(2).unwrap().find("ACTION").unwrap();
     let parse = |line: &str| {
         let index = line.split_whitespace().next().unwrap().parse().unwrap();
-        (index, line.rsplit_once("s  ").unwrap().1.to_owned())
+        (index, line[action_column..].to_owned())
     };
     text.lines().skip(3).map(parse).collect()
 }
@@ -32,7 +34,7 @@ fn deleted_prefix_and_overwritten_key_come_back_under_load() {
 
     let deletion = "delete prefix config/ (3 keys)";
     let lines = listing(&cluster, "--key config/gw", deletion);
-    assert_eq!([&lines[0].1, &lines[1].1], ["put config/gw (7 bytes)", deletion]);
+    assert_eq!([&lines[0].1, &lines[1].1], ["put config/gw (7 bytes, new key)", deletion]);
     holm(&format!("backup before --at {} --config node1/holm.toml", lines[1].0 - 1));
     fs::write(cluster.path("keys"), holm("kv export config/ --backup before")).unwrap();
     assert_eq!(holm("kv import keys --keep-existing"), "imported 2 keys, and kept 1 that existed");
@@ -69,15 +71,15 @@ fn listing_describes_effects_and_keeps_text_as_text() {
 
     let lines = listing(&cluster, "--prefix k/", "[2J");
     let expected = [
-        "put k/a (6 bytes, TTL 1ms)",
+        "put k/a (6 bytes, TTL 1ms, new key)",
         "expire k/a",
         "put k/a (5 bytes, no effect: conflict)",
         "renew k/a (TTL 1m 30s, no effect: missing)",
         "add k/n (-5)",
         "delete counter prefix k/ (1 counter)",
-        "put k/b (4 bytes, keeps TTL)",
+        "put k/b (4 bytes, keeps TTL, new key)",
         "delete prefix k/b (1 key in all prefixes)",
-        r#"put "k/\u001b[2J\n9  put" (1 byte)"#,
+        r#"put "k/\u001b[2J\n9  put" (1 byte, new key)"#,
     ];
     assert_eq!(lines.iter().map(|(_, action)| action).collect::<Vec<_>>(), expected);
 
@@ -131,4 +133,80 @@ fn import_that_keeps_keys_uses_last_record_and_deletes_nothing() {
     assert_eq!(summary, "imported 2001 keys, and kept 0 that existed");
     assert_eq!([cluster.get(1, "a").body, cluster.get(1, "existing").body], ["new", "kept"]);
     assert_eq!(cluster.get(1, "b").status, 404);
+}
+
+/// Returns the JSON lines of member 1's listing without the header, once there are `count` of them.
+fn objects(cluster: &TestCluster, flags: &str, count: usize) -> Vec<Value> {
+    let line = format!("inspect log node1/data -o json {flags}");
+    let text = poll(|| cluster.holm(1, &line).run().stdout, |text| text.lines().count() > count);
+    text.lines().skip(1).map(|line| serde_json::from_str(line).unwrap()).collect()
+}
+
+#[test]
+fn listing_names_and_selects_authors() {
+    let tokens = [("alice", new_token()), ("a\\\"b", new_token())];
+    let entries = tokens.each_ref().map(|(name, token)| entry(name, "admin", token));
+    let cluster = TestCluster::new(1, &entries.concat());
+    for (file, (_, token)) in ["alice", "other"].into_iter().zip(&tokens) {
+        write_file(&cluster.path(file), token.reveal().as_bytes(), 0o600);
+    }
+    let _member = cluster.holm(1, "serve --config node1/holm.toml --bootstrap").background();
+    let holm = |line: &str| cluster.holm(1, line).ok();
+    holm("kv put k/a 1 --token-file other");
+    holm("kv put k/b 1 --token-file alice");
+    holm("kv put k/a 2 --token-file alice");
+
+    let by_alice = objects(&cluster, "--author alice", 2);
+    let facts = |line: &Value| json!([line["key"], line["via"], line["created"]]);
+    let expected = [json!(["k/b", 1, true]), json!(["k/a", 1, null])];
+    assert_eq!(by_alice.iter().map(facts).collect::<Vec<_>>(), expected);
+    assert_eq!(objects(&cluster, "--author alice --key k/a", 1).len(), 1);
+
+    assert_contains(&holm("inspect log node1/data --key k/a"), r#"  "a\"b" via 1  "#);
+    let misspelt = cluster.holm(1, "inspect log node1/data --author Alice").run();
+    assert_contains(&misspelt.stderr, r#"the authors include "a\"b", alice"#);
+}
+
+#[test]
+fn import_that_keeps_keys_logs_only_missing_ones() {
+    let cluster = TestCluster::start(1, "");
+    let import = |keys: &[String], flags: &str| {
+        let lines = keys.iter().map(|key| json!({ "key": key, "text": "" }).to_string() + "\n");
+        fs::write(cluster.path("keys"), lines.collect::<String>()).unwrap();
+        cluster.holm(1, &format!("kv import keys {flags}")).ok()
+    };
+
+    // The keys between those of the file take several pages.
+    let keys: Vec<_> = (0..2_500).map(|number| format!("é{number}")).collect();
+    import(&keys, "");
+    let before = objects(&cluster, "--prefix é", keys.len()).pop().unwrap();
+    assert_eq!(before["author"].as_str().map(|author| author.starts_with("127.")), Some(true));
+
+    let file = ["è", "é", "é0", "é2499", "é25", "é2500", "é999", "é9999"].map(String::from);
+    assert_eq!(import(&file, "--keep-existing"), "imported 4 keys, and kept 4 that existed");
+    let from = before["index"].as_u64().unwrap() + 1;
+    let logged = objects(&cluster, &format!("--from {from}"), 4);
+    assert_eq!(
+        Vec::from_iter(logged.iter().map(|line| &line["key"])),
+        ["è", "é", "é2500", "é9999"]
+    );
+}
+
+#[test]
+fn rotated_backup_is_written_only_after_a_change() {
+    let cluster = TestCluster::start(1, "");
+    let rotate = || cluster.holm(1, "backup daily --rotate --config node1/holm.toml").ok();
+    cluster.put(1, "motd", "first");
+    objects(&cluster, "--key motd", 1);
+
+    let saved = rotate();
+    let path = saved.strip_prefix("saved ").unwrap().strip_suffix("; 1 kept, 0 removed").unwrap();
+    assert_eq!(cluster.holm(1, &format!("kv get motd --backup {path}")).ok(), "first");
+    assert_eq!(rotate(), format!("nothing has changed since {path}; 1 kept, 0 removed"));
+
+    cluster.put(1, "motd", "second");
+    objects(&cluster, "--key motd", 2);
+    assert_contains(&rotate(), "; 2 kept, 0 removed");
+    cluster.holm(1, "backup node1/data --rotate --data-dir node1/data").fails(1, "is using");
+    assert_contains(&cluster.holm(1, "status").ok(), "to index 1 on member 1");
 }

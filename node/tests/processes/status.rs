@@ -9,7 +9,8 @@ const HEALTHY_STATUS: &str = "\
 cluster local is healthy: member N leads, N of N members up
 MEMBER ISLAND ROLE TERM COMMIT APPLIED LAG ADDRESS
 N here leader N N N N N:N
-N here follower N N N N N:N";
+N here follower N N N N N:N
+an undo reaches back at least N, to index N on member N";
 
 /// The lines that the members log when they form a cluster.
 const HEALTHY_LOG: &str = "\
@@ -23,7 +24,8 @@ INFO member N leads node=N term=N";
 /// The lines that a slow machine may add.
 const SLOW_MACHINE: [&str; 4] = ["waiting for the election", "stalled", "slow", " via "];
 
-/// Returns the distinct lines, with `N` for each number or IP address, and without padding.
+/// Returns the distinct lines, with `N` for each number, duration or IP address, and without
+/// padding.
 fn shapes<'a>(lines: impl Iterator<Item = &'a str>) -> BTreeSet<String> {
     let shape = |line: &str| {
         let mut shape = String::new();
@@ -34,7 +36,7 @@ fn shapes<'a>(lines: impl Iterator<Item = &'a str>) -> BTreeSet<String> {
                 shape.push(character);
             }
         }
-        shape
+        shape.replace("Nm Ns", "N").replace("Nms", "N").replace("Ns", "N")
     };
     lines.filter(|line| !line.is_empty()).map(shape).collect()
 }
@@ -54,7 +56,7 @@ fn healthy_start_matches_golden_shape() {
     // A busy machine may add warnings about slow disks.
     let report = || status.ok().split("\nwarning: member ").next().unwrap().to_owned();
     let healthy = poll(report, is_healthy);
-    assert_eq!(healthy.lines().count(), 6, "{healthy}");
+    assert_eq!(healthy.lines().count(), 8, "{healthy}");
     poll(|| cluster.holm(1, "status --healthy").run().code, |code| *code == 0);
     poll(|| cluster.holm(1, "status --output json").ok(), |json| json.contains("\"healthy\""));
 

@@ -16,6 +16,7 @@ mod proposals;
 mod recoveries;
 mod remote;
 pub(crate) mod rewinds;
+mod rotations;
 mod rpc;
 mod server_calls;
 pub(crate) mod snapshots;

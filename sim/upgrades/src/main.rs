@@ -1,6 +1,6 @@
 //! Simulates rolling upgrades and downgrades: the released version and the current version run in
 //! one cluster on the machines of `check_node`. At each restart after a kill or a power cut, a
-//! machine may switch to the other version on the same disk.
+//! machine may switch to the other version on the same disk, until all run the current one.
 //!
 //! Clients write one key through members of both versions, and retry under the same idempotency
 //! key. Every write must take effect exactly once, every read must be linearizable, no member may
@@ -53,14 +53,20 @@ fn run(seed: u64) -> Result<(), FailedService> {
 
     // In every fifth run, machine 2 always runs the released version.
     let has_pinned_member = seed.is_multiple_of(5);
+    let members = topology.members.len();
     let versions = Arc::new(Mutex::new(BTreeMap::new()));
     let service = move |machine: Machine| {
+        // The first write after the last upgrade ends the way back.
+        let mut versions = versions.lock().expect("lock is not poisoned");
+        let is_upgraded = versions.values().filter(|it| **it == Version::Today).count() == members;
+
         // `edges` is the machine's simulated environment.
         let is_old =
             machine.edges.entropy.draw().is_multiple_of(2) || has_pinned_member && machine.id == 2;
+        let is_old = is_old && !is_upgraded;
         let version = if is_old { Version::Released } else { Version::Today };
 
-        let before = versions.lock().expect("lock is not poisoned").insert(machine.id, version);
+        let before = versions.insert(machine.id, version);
         if before.is_some_and(|before| before != version) {
             count(if is_old { "downgrades" } else { "upgrades" }, 1);
         }

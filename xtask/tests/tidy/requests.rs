@@ -33,7 +33,9 @@ fn matrix_has_every_async_method_of_node() {
     let names = names.filter_map(|rest| rest.split(['(', '<']).next());
 
     // A member opens before any fault, and the couriers have a simulation of their own.
-    let names = names.filter(|name| !["open", "open_with", "courier"].contains(name));
+    // `rotate_backups` needs a real directory, so the simulator calls what it wraps.
+    let exempt = ["open", "open_with", "courier", "rotate_backups"];
+    let names = names.filter(|name| !exempt.contains(name));
     let names: BTreeSet<_> = names.map(str::to_owned).collect();
     assert_eq!(&names ^ &listed_methods(), BTreeSet::new(), "only in `Node` or in {LIST}");
 }

@@ -10,7 +10,6 @@ use crate::interrupt;
 use crate::progress::Spinner;
 use clap::Args;
 use holm_raft_core::Index;
-use holm_runtime::Replay;
 use holm_runtime::config::environment::Environment;
 use holm_runtime::config::{Config, Storage};
 use holm_runtime::health::fault_tolerance::topology_warnings;
@@ -22,6 +21,7 @@ use holm_runtime::storage::recover::NodeIds;
 use holm_runtime::storage::restore;
 use holm_runtime::storage::stage::{Staged, stage_from};
 use holm_runtime::store::Store;
+use holm_runtime::{Replay, Rotated};
 use holm_server::setup::{parent_directory, persist};
 use holm_server::terminal::format_warnings;
 use std::ffi::OsString;
@@ -36,6 +36,7 @@ Examples:
   holm backup - | gzip > harbour.backup.gz
   holm backup last.backup --consistency local --endpoint 10.0.0.3    # after a loss of quorum
   holm backup before.backup --at 4710 --data-dir /var/lib/holm/node1  # an earlier state
+  holm backup /var/lib/holm-backups/node1 --rotate --config /etc/holm/node1/holm.toml
 
 The command waits while the member works and responds to /health/live. It tries the next endpoint if
 the member is down, has no quorum, has a stalled state machine, or responds to nothing for 10s. If a
@@ -50,7 +51,13 @@ name a stalled member, and report on the others.
 --at takes no lock and writes nothing to the directory, so it also works on a read-only copy.
 Without --config, the backup has a hash in place of the cluster's name. `holm restore` accepts that
 hash for the name, but releases before 0.1.6 need --of '#HASH'. Release 0.1.0 did not record the
-commit index, so its history ends at its newest snapshot until a later release has run on it.";
+commit index, so its history ends at its newest snapshot until a later release has run on it.
+
+--rotate reads a member's files in the same way, so it needs no token, quorum or network. It writes
+a backup only if something has changed, and only if five times its size and 32 MiB stay free. Once
+that backup is verified, it removes all but the last seven, or more if the next would not fit. It
+removes only files that it has written for this data directory. With the --config of a witness or a
+member in memory, it does nothing.";
 pub(super) const RESTORE_EXAMPLES: &str = "\
 Examples:
   holm restore harbour.backup --stage --config node1/holm.toml    # likewise on each machine
@@ -75,20 +82,23 @@ Examples:
 #[derive(Args)]
 #[command(mut_arg("timeout", |timeout| timeout.default_value(WHOLE_STATE_TIMEOUT)))]
 pub(super) struct BackupArgs {
-    /// Backup file to create, which must not exist, or - for standard output
+    /// Backup file to create, which must not exist; - for standard output, a directory for --rotate
     file: PathBuf,
     /// Read consistency; local saves the contacted member's state, which may be stale, and needs no
     /// quorum
     #[arg(long, value_enum, default_value = "linearizable")]
     consistency: Consistency,
     /// Save the state after this log index, from a member's files instead of the running cluster
-    #[arg(long, value_name = "INDEX", conflicts_with = "consistency")]
+    #[arg(long, value_name = "INDEX", group = "from_files", conflicts_with = "consistency")]
     at: Option<u64>,
-    /// The member's data_dir, for --at; the member may be running
-    #[arg(long, value_name = "DIR", requires = "at")]
+    /// Add the newest state in a member's files to a directory, and keep the last seven backups
+    #[arg(long, group = "from_files", conflicts_with = "consistency")]
+    rotate: bool,
+    /// The member's data_dir, for --at or --rotate; the member may be running
+    #[arg(long, value_name = "DIR", requires = "from_files")]
     data_dir: Option<PathBuf>,
-    /// Configuration file of the member, for --at
-    #[arg(long, value_name = "FILE", requires = "at")]
+    /// Configuration file of the member, for --at or --rotate
+    #[arg(long, value_name = "FILE", requires = "from_files")]
     config: Option<PathBuf>,
     #[command(flatten)]
     client_args: ClientArgs,
@@ -128,6 +138,9 @@ pub(super) struct InspectArgs {
 pub(super) async fn backup(args: &BackupArgs) -> Result<(), Failure> {
     if let Some(index) = args.at {
         return rewind(args, Index(index));
+    }
+    if args.rotate {
+        return rotate(args);
     }
 
     let request = ClientRequest::get(format!("/v1/backup{}", consistency_query(args.consistency)));
@@ -169,6 +182,40 @@ fn rewind(args: &BackupArgs, index: Index) -> Result<(), Failure> {
     let mut download = Download::create(&args.file)?;
     replay.write_backup(&mut download)?;
     download.finish(&args.file)
+}
+
+/// Runs `holm backup --rotate`: replays a member's whole log, and rotates the backups of that
+/// state.
+fn rotate(args: &BackupArgs) -> Result<(), Failure> {
+    if args.file.as_os_str() == "-" {
+        return Err(Failure::usage("--rotate writes to a directory; name one in place of -"));
+    }
+
+    // The timer of the package runs for every member.
+    if let Some(path) = &args.config {
+        let config = settings::load(path, &settings::from_env(args.data_dir.as_deref())?)?.member;
+        if !has_data_on_disk(&config) {
+            let text =
+                format!("member {} stores no data on disk; no backup was saved\n", config.node);
+            return print(text.as_bytes());
+        }
+    }
+
+    let progress = Spinner::indefinite("replaying the log");
+    let log = retained::open(args.config.as_deref(), args.data_dir.as_deref())?;
+    let last = *log.range().end();
+    let result = Replay::rewind(log, Store::default(), last)?.rotate_backups(&args.file);
+    drop(progress);
+
+    let rotated = result.map_err(|error| format!("{}: {error}", args.file.display()))?;
+    let Rotated { file_name, is_new, kept, removed, .. } = rotated;
+    let outcome = if is_new { "saved" } else { "nothing has changed since" };
+    let path = args.file.join(file_name);
+    print(format!("{outcome} {}; {kept} kept, {removed} removed\n", path.display()).as_bytes())
+}
+
+fn has_data_on_disk(config: &Config) -> bool {
+    !config.is_witness() && config.storage != Storage::Memory
 }
 
 /// Refuses to overwrite a file, or to write a backup to a terminal.
@@ -368,7 +415,7 @@ async fn stage(
     let node = config.node;
 
     // The file need not exist, because a witness's machine must never get the data.
-    if config.is_witness() || config.storage == Storage::Memory {
+    if !has_data_on_disk(config) {
         let text = format!("member {node} stores no data on disk, and needs no backup. {START}\n");
         return print(text.as_bytes());
     }

@@ -11,6 +11,7 @@
 mod data;
 mod disk;
 mod source;
+mod timer;
 mod user;
 
 use super::data_dir::RETIRED_CONFIG;
@@ -40,6 +41,8 @@ The command copies a stopped member's directory, as `holm init` and `holm join` 
   * The regular files go to /etc/holm/node1, and ../topology.toml goes to /etc/holm.
   * The regular files in `data` go to /var/lib/holm/node1, which becomes the data_dir.
   * The mark of a new cluster moves from `mark` to the data_dir. The command never creates one.
+  * holm-backup@node1.timer is enabled. It starts with the member, and saves a daily backup to
+    /var/lib/holm-backups/node1. `systemctl mask --now` turns it off for good.
   * What an absolute path names stays where it is, and keeps its owner. Allow such a data_dir with
     ReadWritePaths= in `systemctl edit holm@node1`.
 
@@ -77,6 +80,8 @@ struct Layout {
     target: PathBuf,
     /// `/var/lib/holm/NAME`.
     state: PathBuf,
+    /// `/etc/systemd/system`.
+    units: PathBuf,
 }
 
 impl Layout {
@@ -108,6 +113,7 @@ pub(super) fn run(args: &InstallArgs) -> Result<(), Failure> {
         source: directory.clone(),
         target: root.join("etc/holm").join(name),
         state: root.join("var/lib/holm").join(name),
+        units: root.join("etc/systemd/system"),
     };
     let user = User::find(&args.user, &root)?;
 
@@ -137,7 +143,9 @@ pub(super) fn run(args: &InstallArgs) -> Result<(), Failure> {
     user.list_foreign_files(&layout.target)?;
     let summary = check_member(&source.config, data.current_directory())?;
 
-    let report = summary + &install(&layout, &source, &data, &user)?;
+    // A repeated command skips an installed member, so the timer comes first.
+    let timer = timer::enable(&layout.units, name)?;
+    let report = summary + &install(&layout, &source, &data, &user)? + &timer;
     let hint = format!("start it: systemctl enable --now holm@{name}");
     print(format!("{report}the member is installed in {target}; {hint}\n").as_bytes())
 }

@@ -1,42 +1,57 @@
 //! `holm inspect log`: lists what each committed entry of a data directory did. The effect of a
 //! command depends on the state, so the listing replays the log.
 
+mod effects;
 mod line;
+mod origin;
 
 use super::{Failure, Output, StdoutWriter, print, print_error, retained};
 use crate::progress::Spinner;
 use clap::Args;
+use effects::apply_to_store;
 use holm_raft_core::{Entry, Index};
 use holm_runtime::storage::replay::{EntrySummary, RetainedLog};
 use holm_runtime::store::Store;
-use holm_runtime::store::actions::{Action, COURIER};
-use holm_runtime::{Replay, ReplayError, StateMachine};
+use holm_runtime::store::actions::Action;
+use holm_runtime::{Replay, ReplayError};
 use line::Line;
+use origin::Calendar;
+use std::collections::BTreeSet;
 use std::path::PathBuf;
-use std::time::Duration;
+use std::time::SystemTime;
 
 pub(super) const EXAMPLES: &str = "\
 Examples:
   holm inspect log /var/lib/holm/node1 --prefix config/
   holm inspect log --config node1/holm.toml --key config/dns --values
-  holm inspect log /var/lib/holm/node1 --from 4700 --to 4711 -o json
+  holm inspect log /var/lib/holm/node1 --author alice --from 4700 --to 4711 -o json
 
-Each line is one action of an entry. Its age is the log time from that entry to the newest one,
-which may be long ago on an idle cluster. A rejected command is marked `no effect`, but a
-transaction's deletion of a missing key is not, nor the renewal or release of a claim that has
-ended. Claims and locks appear without their names, and the contents of tickets and session keys
-never appear. A `record` is Holm's own bookkeeping, for a retry or for an invited member's id. The
-entries of an application's own state machine show only their kind and size.
+Each line is one action of an entry. Its author is the name of the client's token, or without tokens
+the client's address, or the name that a program has given. Its date is by the clock of the member
+that accepted the request. The date is `unknown` if that clock was before 2027, and has a ? if it is
+in the future, or over a minute before an earlier entry's. Only the index orders the entries.
+
+Renewals of claims, clock entries, changes of the members and the entries from before 0.2.0 have no
+date. Their age is the log time up to the newest entry, and the real age may be much higher.
+
+A rejected command is marked `no effect`, but a transaction's deletion of a missing key is not, nor
+the renewal or release of a claim that has ended. Claims and locks appear without their names, and
+the contents of tickets and session keys never appear. A `record` is Holm's own bookkeeping, for a
+retry or for an invited member's id. The entries of an application's own state machine show only
+their kind and size.
 
 With -o json, the first line has member, first, last and span_ms. Each further line has index,
-age_ms and action. Where they apply, it also has key, prefix, detail, by, deleted, deleted_in_all,
-commands, bytes, ttl_ms, keeps_ttl, no_effect and value.
+age_ms and action. Where they apply, it also has date, doubtful_date, author, via, key, prefix,
+detail, by, deleted, deleted_in_all, commands, bytes, ttl_ms, keeps_ttl, created, no_effect and
+value.
 
 The command takes no lock and writes nothing to the directory, so it also works on a read-only
 copy.";
 
 /// The amount of the log after which the output is printed, and the progress is updated.
 const FLUSH_BYTES: u64 = 64 << 10;
+/// The number of authors that are suggested if none matches.
+const NAMED_AUTHORS_MAX: usize = 20;
 
 #[derive(Args)]
 pub(super) struct LogArgs {
@@ -55,6 +70,9 @@ pub(super) struct LogArgs {
     /// List only what concerns the keys and counters that start with this prefix
     #[arg(long)]
     prefix: Option<String>,
+    /// List only what this author has requested, such as the name of a token
+    #[arg(long, value_name = "NAME")]
+    author: Option<String>,
     /// Begin at this index
     #[arg(long, value_name = "INDEX")]
     from: Option<u64>,
@@ -70,8 +88,8 @@ pub(super) struct LogArgs {
 }
 
 impl LogArgs {
-    /// Whether `action` may concern a key or counter that the filter selects.
-    fn selects(&self, action: &Action) -> bool {
+    /// Whether the filters select the `author`, and a key or counter that `action` may concern.
+    fn selects(&self, action: &Action, author: Option<&str>) -> bool {
         let is_covered = |name: &String| {
             action.key.as_ref() == Some(name)
                 || action.prefix.as_ref().is_some_and(|prefix| name.starts_with(prefix))
@@ -79,11 +97,12 @@ impl LogArgs {
         let subject = action.key.as_ref().or(action.prefix.as_ref());
         let is_within = |prefix: &String| subject.is_some_and(|name| name.starts_with(prefix));
 
-        self.key.as_ref().is_none_or(is_covered)
+        self.author.as_deref().is_none_or(|name| author == Some(name))
+            && self.key.as_ref().is_none_or(is_covered)
             && self.prefix.as_ref().is_none_or(|prefix| is_covered(prefix) || is_within(prefix))
     }
 
-    const fn has_filter(&self) -> bool {
+    const fn filters_keys(&self) -> bool {
         self.key.is_some() || self.prefix.is_some()
     }
 }
@@ -109,6 +128,8 @@ pub(super) fn run(args: &LogArgs) -> Result<(), Failure> {
     let mut text = line::header(args.output, log.member().node.0, first, last, span_ms);
     let mut unflushed_bytes = 0;
     let mut has_lines = false;
+    let mut calendar = Calendar::new(SystemTime::now());
+    let mut authors = BTreeSet::new();
     let progress = Spinner::for_entries("replaying", end.0.saturating_sub(start.0));
     for entry in log.entries(start, end) {
         let entry = entry?;
@@ -117,11 +138,21 @@ pub(super) fn run(args: &LogArgs) -> Result<(), Failure> {
         let actions = apply(&mut store, &entry, &summary, &log, args)?;
 
         let age_ms = now_ms.saturating_sub(entry.time.0);
-        for action in actions.iter().filter(|action| index > previous && args.selects(action)) {
-            let mut line = Line::new(index, age_ms, &summary, action);
+        let origin = summary.note.as_ref().map(|note| calendar.judge(note));
+        for action in &actions {
+            let origin = origin.map(|origin| origin.of_action(action));
+            if index <= previous || !args.selects(action, origin.and_then(|it| it.author)) {
+                continue;
+            }
+
+            let mut line = Line::new(index, age_ms, origin, &summary, action);
             line.set_value(action.value.as_deref().filter(|_| args.values));
             line.append_to(&mut text, args.output, last);
             has_lines = true;
+        }
+
+        if authors.len() < NAMED_AUTHORS_MAX {
+            authors.extend(summary.note.and_then(|note| note.author));
         }
 
         unflushed_bytes += entry.weight();
@@ -138,9 +169,20 @@ pub(super) fn run(args: &LogArgs) -> Result<(), Failure> {
     drop(progress);
     print(text.as_bytes())?;
     if !has_lines {
-        print_error("no retained entry matches");
+        print_error(&explain_empty_listing(args, &authors));
     }
     Ok(())
+}
+
+/// Names some of the log's `authors` if the filter has another, which may be misspelt.
+fn explain_empty_listing(args: &LogArgs, authors: &BTreeSet<String>) -> String {
+    let problem = "no retained entry matches";
+    if authors.is_empty() || args.author.as_ref().is_none_or(|name| authors.contains(name)) {
+        return problem.to_owned();
+    }
+
+    let names: Vec<_> = authors.iter().map(|name| line::quote(name)).collect();
+    format!("{problem}; the authors include {}", names.join(", "))
 }
 
 /// Loads the store at or before the index `previous`. Returns `None` for another state machine.
@@ -166,7 +208,7 @@ fn is_other_program(error: &ReplayError, log: &RetainedLog) -> bool {
 }
 
 fn check_unfiltered(args: &LogArgs) -> Result<(), Failure> {
-    if args.has_filter() {
+    if args.filters_keys() {
         return Err(
             "the log belongs to an application's own state machine, whose commands have no \
                     keys; omit --key and --prefix"
@@ -195,43 +237,6 @@ fn apply(
 
     if actions.is_empty() {
         actions.push(Action { kind: summary.kind, ..Action::default() });
-    }
-    Ok(actions)
-}
-
-fn apply_to_store(
-    replay: &mut Replay<Store>,
-    entry: &Entry,
-    summary: &EntrySummary,
-) -> Result<Vec<Action>, ReplayError> {
-    let due = replay.state().due();
-    let mut actions = replay.state().expiries(Duration::from_millis(entry.time.0));
-    let revision = replay.state().revision() + actions.len() as u64;
-    let replies = replay.step(entry)?;
-
-    // Keys expire only at an entry that reaches the store.
-    if replay.state().due() == due {
-        actions.clear();
-    }
-
-    for (position, command) in summary.commands.iter().enumerate() {
-        let reply = replies.as_ref().ok().and_then(|replies| replies.get(position));
-        for mut action in Action::of(command, reply.map_or(&[], Vec::as_slice)) {
-            action.no_effect = replies.as_ref().err().copied().or(action.no_effect);
-            actions.push(action);
-        }
-    }
-
-    // Holm's own commands can be rejected too.
-    if let Err(reason) = replies
-        && summary.commands.is_empty()
-    {
-        actions.push(Action { kind: summary.kind, no_effect: Some(reason), ..Action::default() });
-    }
-
-    // A courier applies the requests of the remote cluster.
-    if actions.last().is_some_and(|action| action.kind == COURIER) {
-        actions.extend(replay.state().changes_since(revision));
     }
     Ok(actions)
 }

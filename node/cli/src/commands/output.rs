@@ -128,3 +128,18 @@ impl Write for StdoutWriter {
         self.unless_closed((), Write::flush)
     }
 }
+
+/// Formats a time in its two largest units, such as `3h 20m`.
+pub(super) fn format_age(millis: u64) -> String {
+    const MINUTE: u64 = 60;
+    const HOUR: u64 = 60 * MINUTE;
+    const DAY: u64 = 24 * HOUR;
+
+    match millis / 1_000 {
+        0 => format!("{millis}ms"),
+        seconds @ ..MINUTE => format!("{seconds}s"),
+        seconds @ ..HOUR => format!("{}m {}s", seconds / MINUTE, seconds % MINUTE),
+        seconds @ ..DAY => format!("{}h {}m", seconds / HOUR, seconds % HOUR / MINUTE),
+        seconds => format!("{}d {}h", seconds / DAY, seconds % DAY / HOUR),
+    }
+}

@@ -13,6 +13,9 @@ pub(crate) const LEVEL_5: Capability = Capability::Protocol(5);
 /// The same level, which also has stamps, and session tokens with a digest of their type.
 pub(crate) const STAMPS: Capability = Capability::Protocol(5);
 
+/// The same level, which also reads the notes of entries.
+pub(crate) const NOTES: Capability = Capability::Protocol(5);
+
 /// A feature that not every build has.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Capability {

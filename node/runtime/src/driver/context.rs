@@ -8,6 +8,7 @@ pub(crate) mod start_policy;
 pub(crate) mod trace;
 pub(crate) mod voter_health;
 
+use crate::cluster::capabilities::NOTES;
 use crate::cluster::error::Error;
 use crate::cluster::member_info::epoch_of;
 use crate::cluster::members::StorageKind;
@@ -21,6 +22,7 @@ use crate::config::time::millis;
 use crate::health::report::{SharedReport, StateReport};
 use crate::messages::control::ControlMessage;
 use crate::state::envelope::{self, Dedup, Envelope};
+use crate::state::note::NoteWriter;
 use crate::state::system::{Command, SharedState};
 use crate::storage::export::Export;
 use crate::storage::member_files;
@@ -212,9 +214,20 @@ impl Context {
         let body = envelope::Body::System(command.encode());
         let revocations = self.system.revoked_token_count();
         let dedup = Dedup::Idempotent;
-        let data = Envelope { boot: self.boot_id, number, revocations, dedup, body }.encode();
+        let boot = self.boot_id;
+        let data = Envelope { boot, number, revocations, has_note: false, dedup, body }.encode();
         self.raft.step(Input::Propose { number, data });
         number
+    }
+
+    /// Returns the writer for the notes of new commands, once all members can read those.
+    pub(crate) fn note_writer(&self) -> Option<NoteWriter> {
+        let may_write = self.system.in_use().includes(NOTES)
+            || self.capabilities.have_all_confirmed(NOTES, self.me, self.raft.configuration());
+        bug!(NoteNamesLeader => if let Some(leader) = self.raft.leader().filter(|_| may_write) {
+            return Some(NoteWriter::new(leader.node.0, self.env.clock.wall_time()));
+        });
+        may_write.then(|| NoteWriter::new(self.me.node.0, self.env.clock.wall_time()))
     }
 
     /// Returns the newest configuration in the log, committed or not, with its log index.

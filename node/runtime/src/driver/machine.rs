@@ -79,6 +79,8 @@ impl Machine {
         self.disk.advance(cx, self.snapshots.usual_bytes(), || self.snapshots.needed_files(log))?;
         self.isolation.advance(cx);
         publish_whether_only_voter(cx);
+        let history = self.snapshots.history(cx, log);
+        cx.report.write().history = history;
 
         // The exporter saves copies of the database for other members.
         let exporter = self.snapshots.exporter.as_mut();

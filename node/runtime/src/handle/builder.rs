@@ -383,7 +383,7 @@ impl StartOptions {
             baselines: Arc::default(),
             metrics,
         };
-        let node = Handle { requests, settings, shared: Arc::new(shared) };
+        let node = Handle { requests, settings, author: None, shared: Arc::new(shared) };
 
         join_server.spawn(&node, non_members).await;
         tokio::task::spawn(upgrade_in_background(WeakHandle::downgrade(&node)));

@@ -1,7 +1,7 @@
 //! [`Handle`], which reaches a running member without knowing the type of its state machine.
 
 pub(crate) mod calls;
-pub(crate) mod client_token;
+pub(crate) mod client;
 pub(crate) mod deadline;
 pub(crate) mod machine_type;
 pub(crate) mod sending;
@@ -46,6 +46,8 @@ use tokio::time::Instant;
 pub struct Handle {
     pub(crate) requests: mpsc::Sender<DriverRequest>,
     pub(crate) settings: Settings,
+    /// The name for the notes of this handle's proposals.
+    pub(super) author: Option<Arc<str>>,
     pub(super) shared: Arc<Shared>,
 }
 
@@ -270,13 +272,14 @@ impl Handle {
 pub(crate) struct WeakHandle {
     requests: mpsc::WeakSender<DriverRequest>,
     pub(super) settings: Settings,
+    author: Option<Arc<str>>,
     pub(super) shared: Arc<Shared>,
 }
 
 impl WeakHandle {
     pub(crate) fn downgrade(handle: &Handle) -> Self {
-        let Handle { requests, settings, shared } = handle;
-        Self { requests: requests.downgrade(), settings: *settings, shared: Arc::clone(shared) }
+        let Handle { requests, settings, author, shared } = handle.clone();
+        Self { requests: requests.downgrade(), settings, author, shared }
     }
 
     /// Waits until the member knows a leader, and returns a full handle unless it has stopped.
@@ -290,7 +293,7 @@ impl WeakHandle {
 
     /// Returns a full handle, or `None` if all full handles have been dropped.
     pub(crate) fn upgrade(&self) -> Option<Handle> {
-        let requests = self.requests.upgrade()?;
-        Some(Handle { requests, settings: self.settings, shared: Arc::clone(&self.shared) })
+        let Self { requests, settings, author, shared } = self.clone();
+        Some(Handle { requests: requests.upgrade()?, settings, author, shared })
     }
 }

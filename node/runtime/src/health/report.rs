@@ -11,6 +11,7 @@ use crate::health::description::ClusterDescription;
 use crate::health::disk_space::DiskSpace;
 use crate::health::error_cause::{ErrorCause, MemberCause};
 use crate::health::fault_tolerance::{FaultTolerance, Situation};
+use crate::health::history::UndoHistory;
 use crate::health::status::Status;
 use crate::health::timeouts::Timeouts;
 use crate::health::versions::Versions;
@@ -55,6 +56,9 @@ pub struct MemberReport {
     /// The space for the data directory, if its disk has a known size.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub disk_space: Option<DiskSpace>,
+    /// How far back an undo reaches, unless the member is a witness, in memory or a database.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub history: Option<UndoHistory>,
     /// The deliveries of events, while the member leads. Peers get only the 16 that wait longest.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub deliveries: Vec<DeliveryReport>,

@@ -6,8 +6,9 @@
 //!
 //! The trailer is `causes of errors │ health of writes │ optional summary of access rules │
 //! certificates │ clusters │ optional error of a reload │ optional disk space │ deliveries │
-//! incarnations │ roles │ data directories │ capacities and faults of the deliveries │ ignored`.
-//! A new field goes at its end, and is missing in the response of an older build.
+//! incarnations │ roles │ data directories │ capacities and faults of the deliveries │ optional
+//! undo history │ ignored`. A new field goes at its end, and is missing in the response of an older
+//! build.
 
 use crate::health::certificate::REPORTED_CERTIFICATES_MAX;
 use crate::health::delivery::{DeliveryReport, REPORTED_DELIVERIES_MAX};
@@ -43,6 +44,7 @@ pub(crate) fn encode_report(report: &MemberReport) -> Vec<u8> {
         &report.roles,
         &report.data_directories,
         details,
+        report.history,
     );
     postcard::to_extend(&trailer, bytes).expect("a trailer is always serializable")
 }
@@ -78,6 +80,8 @@ pub(crate) fn decode_report(response: &[u8]) -> Option<MemberReport> {
         delivery.capacity = capacity;
         delivery.fault = fault;
     }
+
+    report.history = take_field(trailer).flatten();
     Some(report)
 }
 
@@ -106,6 +110,7 @@ mod tests {
     use super::*;
     use crate::cluster::members::MemberRole;
     use crate::health::error_cause::{ErrorCause, MemberCause};
+    use crate::health::history::UndoHistory;
     use crate::health::status::{MemberStatus, Status};
     use crate::health::write_health::WriteHealth;
 
@@ -145,8 +150,10 @@ mod tests {
 
         report.roles = [(7, MemberRole::Learner)].into();
         report.data_directories = vec!["d".into()];
+        report.history = Some(UndoHistory { first_index: 5, age_ms: 6 });
         let current = encode_report(&report);
-        assert_eq!(current, [&of_0_1_5[..], &[0, 1, 7, 4, 1, 1, b'd', 0]].concat());
+        assert_eq!(current, [&of_0_1_5[..], &[0, 1, 7, 4, 1, 1, b'd', 0, 1, 5, 6]].concat());
+        assert_eq!(decode_report(&current).unwrap().history, report.history);
         assert_eq!(decode_report(&current).unwrap().roles, report.roles);
         assert_eq!(decode_report(&current).unwrap().data_directories, ["d"]);
     }

@@ -59,7 +59,7 @@ fn fuzz_ticket(text: &str) -> bool {
 /// envelope survives a round trip. Returns whether decoding succeeded.
 fn fuzz_envelope(data: &[u8]) -> bool {
     let Some(envelope) = Envelope::decode(Bytes::copy_from_slice(data)) else { return false };
-    assert_eq!(Envelope::decode(envelope.encode()), Some(envelope));
+    assert_eq!(Envelope::decode(envelope.encode()), Some(Envelope { has_note: false, ..envelope }));
     true
 }
 

@@ -454,7 +454,7 @@ impl<S: StateMachine> Applier<S> {
             // Copy the state for a backup.
             Work::Copy(mut meta, reply) => {
                 bug!(BackupOfAnotherIndex => meta.last.index = meta.last.index.next());
-                let encode = self.slow_step(VIEW_MS_MAX, Replica::copy_whole);
+                let encode = self.slow_step(VIEW_MS_MAX, Replica::copy_for_backup);
                 // Sending fails only if the caller has stopped waiting.
                 let _ = reply.send(Some(StateCopy { meta, encode }));
                 Ok(())

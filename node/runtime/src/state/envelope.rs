@@ -26,11 +26,14 @@
 //! Version 3 is written once an access token has been revoked. After the version byte it has the
 //! number of revoked tokens that the proposer knew (u32), and continues like version 2.
 //!
+//! Version 4 is a [note](super::note), which an envelope of another version follows.
+//!
 //! Envelopes of format version 1 can still be read. That format had only state machine commands, so
 //! it has no `body` byte and no `dedup` mode 4 (idempotent).
 
 use crate::cluster::placement::Placement;
 use crate::state::command_list::CommandList;
+use crate::state::note;
 use crate::state::system::claims::Fence;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use holm_raft_core::{Boot, Index, RequestNumber};
@@ -67,6 +70,8 @@ pub(crate) struct Envelope<B = Body> {
     /// The number of revoked access tokens that the proposer knew. The command has no effect if the
     /// state has more, because it may come from one of those.
     pub(crate) revocations: u32,
+    /// Whether a note precedes the envelope. Encoding leaves the note to the caller.
+    pub(crate) has_note: bool,
     pub(crate) dedup: Dedup,
     pub(crate) body: B,
 }
@@ -269,6 +274,7 @@ impl Envelope {
     /// Decodes a command's envelope from a log entry; the module comment has the layout. Returns
     /// `None` if the bytes are malformed or have an unknown version.
     pub(crate) fn decode(mut bytes: Bytes) -> Option<Self> {
+        let has_note = note::skip(&mut bytes)?;
         let version = bytes.try_get_u8().ok()?;
         let revocations = match version {
             VERSION_WITHOUT_BODY | VERSION => 0,
@@ -308,7 +314,7 @@ impl Envelope {
         if matches!(dedup, Dedup::OpensSession { .. }) && body != Body::Command(Bytes::new()) {
             return None;
         }
-        Some(Self { boot, number, revocations, dedup, body })
+        Some(Self { boot, number, revocations, has_note, dedup, body })
     }
 
     /// Decodes an idempotency key from the front of `bytes`. Returns `None` if the key is truncated
@@ -335,7 +341,14 @@ mod tests {
     }
 
     fn envelope_with(dedup: Dedup, body: Body) -> Envelope {
-        Envelope { boot: Boot(1), number: RequestNumber(2), revocations: 0, dedup, body }
+        Envelope {
+            boot: Boot(1),
+            number: RequestNumber(2),
+            revocations: 0,
+            has_note: false,
+            dedup,
+            body,
+        }
     }
 
     #[test]
@@ -422,6 +435,9 @@ mod tests {
         let third = [&[3, 5, 0, 0, 0, 1, 4][..], &boot_and_number, b"own"].concat();
         assert_eq!(after_revocations.encode(), third);
         assert_eq!(golden(&third), Some(after_revocations));
+        // Version 4: a note, whose content does not matter, before version 2.
+        let fourth = [&b"\x04\x03any"[..], &second].concat();
+        assert_eq!(golden(&fourth), Some(Envelope { has_note: true, ..golden(&second).unwrap() }));
         // Version 2: a batch.
         let batch = [&[2, 3, 0][..], &boot_and_number, b"\x01a\x02bc"].concat();
         let decoded = golden(&batch).unwrap();

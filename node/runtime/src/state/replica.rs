@@ -208,6 +208,11 @@ impl<S: StateMachine> Replica<S> {
         }
     }
 
+    /// See [`SharedState::last_change`](system::SharedState::last_change).
+    pub(crate) fn last_change(&self) -> Index {
+        self.system.last_change()
+    }
+
     /// Returns whether the closures of reads and watches need a blocking thread.
     pub(crate) fn reads_may_block(&self) -> bool {
         let applied = self.system.with_state(|_, applied| applied);
@@ -246,6 +251,10 @@ impl<S: StateMachine> Replica<S> {
         now: LogTime,
         observe: impl FnMut(&mut Self, &[u8], &S::Reply) -> ControlFlow<()>,
     ) -> Result<ProposalResult<S::Reply>, ReplicaError> {
+        if envelope.has_note {
+            self.system.record_note();
+        }
+
         // The proposer checks its client's token again, and retries.
         if self.has_missed_revocation(envelope) {
             return Ok(Err(RequestError::Refused));
@@ -293,6 +302,8 @@ impl<S: StateMachine> Replica<S> {
     ) -> Result<ProposalResult<S::Reply>, ReplicaError> {
         if !matches!(envelope.body, Body::System(_)) {
             self.system.set_last_write(index);
+            self.system.set_last_change(index);
+            bug!(RotationOverlooksWrites => self.system.set_last_change(Index(0)));
         }
 
         // An extension is a command of the built-in store that is outside its `Command` enum.
@@ -436,6 +447,10 @@ impl<S: StateMachine> Replica<S> {
     ) -> Result<system::Reply, ReplicaError> {
         let command = system::Command::decode(encoded)
             .map_err(|reason| ReplicaError::Command { index, reason })?;
+
+        if let system::Command::RaiseVersion(_) | system::Command::RevokeTokens(_) = command {
+            self.system.set_last_change(index);
+        }
 
         match command {
             system::Command::EvictLargeReplies => {

@@ -116,6 +116,15 @@ impl Command {
         }
     }
 
+    /// Returns whether the encoded command only keeps the time or a claim going. Such commands fill
+    /// the log of an idle cluster, so they get no note.
+    pub(crate) fn is_periodic(encoded: &[u8]) -> bool {
+        matches!(
+            Self::decode(encoded),
+            Ok(Self::AdvanceClock | Self::Claim(claims::Command::Renew { .. }))
+        )
+    }
+
     /// Returns whether a retry changes nothing and gets the same reply. Other commands must be
     /// proposed with an idempotency key. A claim (a lease on a key) counts as idempotent although a
     /// retry may extend the lease, because that is harmless.
@@ -141,6 +150,8 @@ pub struct State {
     pub(crate) has_evictions: bool,
     /// The same for the command that sets a new cluster's version.
     pub(crate) has_initial_version: bool,
+    /// The same for a [note](super::note). Members then write notes, whichever of them are absent.
+    pub(crate) has_notes: bool,
     /// Whether the log has had a command of protocol level 5, other than a revocation.
     has_level_5: bool,
     /// The index of the latest `RaiseEpochFloor`, or 0.
@@ -165,6 +176,7 @@ const REVOKED_TOKENS: u8 = 9;
 /// Likewise absent until their first command.
 const HAS_LEVEL_5: u8 = 10;
 const EPOCH_FLOOR: u8 = 11;
+const HAS_NOTES: u8 = 12;
 
 impl State {
     /// Applies the system command of the log entry at `index`, whose timestamp is `now`. Each
@@ -266,6 +278,7 @@ impl From<State> for Parts {
             has_batches,
             has_evictions,
             has_initial_version,
+            has_notes,
             has_level_5,
             epoch_floor,
         } = state;
@@ -301,6 +314,7 @@ impl From<State> for Parts {
             (HAS_EVICTIONS, has_evictions),
             (HAS_INITIAL_VERSION, has_initial_version),
             (HAS_LEVEL_5, has_level_5),
+            (HAS_NOTES, has_notes),
         ] {
             if is_set {
                 add(number, Ok(Vec::new()));
@@ -336,6 +350,7 @@ impl TryFrom<Parts> for State {
                 HAS_EVICTIONS => state.has_evictions = true,
                 HAS_INITIAL_VERSION => state.has_initial_version = true,
                 HAS_LEVEL_5 => state.has_level_5 = true,
+                HAS_NOTES => state.has_notes = true,
 
                 // Skipping a later version's part would make this member diverge.
                 other => return Err(format!("unknown part {other} of the system state")),

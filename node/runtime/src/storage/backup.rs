@@ -17,6 +17,7 @@
 
 mod file;
 mod machine_name;
+pub(crate) mod rotation;
 
 pub use file::BackupFile;
 

@@ -9,11 +9,14 @@ pub use error::ReplayError;
 pub use log::RetainedLog;
 pub use summary::EntrySummary;
 
+use super::backup::rotation::{self, Rotated};
 use super::backup::{Backup, BackupWriter};
 use super::member_files::MemberFiles;
+use crate::cluster::error::Error;
 use crate::config::environment::Environment;
 use crate::messages::identity::{MachineName, Mismatch};
 use crate::state::envelope::Envelope;
+use crate::state::note::EntryNote;
 use crate::state::replica::frozen::{Encoded, uncompressed_bytes};
 use crate::state::replica::{Replica, ReplicaError};
 use crate::state::reply::{ProposalOutput, ProposalResult, RequestError};
@@ -135,14 +138,15 @@ pub fn replay<S: StateMachine>(
         let entry = entry?;
         let index = entry.id.index;
         let time = Duration::from_millis(entry.time.0);
+        let note = EntryNote::of(&entry.data);
 
         let mut flow = ControlFlow::Continue(());
         let mut offset = 0;
         replay.apply(&entry, |replica, encoded, reply| {
             // `apply` has consumed the command, which need not be `Clone`.
             if let Ok(command) = replica.decode_command(encoded, index) {
-                let state = &replica.state;
-                flow = visit(ReplayStep { index, offset, time, command, reply, state });
+                let (note, state) = (note.as_ref(), &replica.state);
+                flow = visit(ReplayStep { index, offset, time, note, command, reply, state });
             }
             offset += 1;
             flow
@@ -163,6 +167,9 @@ pub struct ReplayStep<'a, S: StateMachine> {
     pub offset: usize,
     /// The log time of that entry.
     pub time: Duration,
+    /// The date and the author of that entry. `None` if it was written before all members ran
+    /// 0.2.0.
+    pub note: Option<&'a EntryNote>,
     /// The command.
     pub command: S::Command,
     /// The reply to the command.
@@ -231,16 +238,28 @@ impl<S: StateMachine> Replay<S> {
     /// Like [`backup`](Self::backup), but streams the file.
     #[doc(hidden)]
     pub fn write_backup(&self, writer: &mut dyn Write) -> io::Result<()> {
-        let data = self.encode(BUFFERED_BYTES_MAX).map_err(io::Error::other)?;
-        let machine = self.machine.clone().in_backups();
-        let Self { cluster, source, meta, .. } = self;
-
-        let file = BackupWriter::new(cluster, machine.as_ref(), *source, meta, data.len());
+        let (file, data) = self.prepare_backup().map_err(io::Error::other)?;
         file.write(writer, |writer| data.write(writer))
     }
 
+    /// Like [`Node::rotate_backups`](crate::Node::rotate_backups), for this state.
+    #[doc(hidden)]
+    pub fn rotate_backups(&self, directory: &Path) -> Result<Rotated, Error> {
+        let disk = rotation::open(directory)?;
+        let changed = self.replica.last_change().max(self.meta.configuration_index);
+        let prepare = || self.prepare_backup().map_err(|error| Error::Encode(error.to_string()));
+        rotation::rotate(&disk, self.source, changed, prepare)
+    }
+
+    fn prepare_backup(&self) -> Result<(BackupWriter, Encoded), ReplayError> {
+        let data = self.encode(BUFFERED_BYTES_MAX)?;
+        let machine = self.machine.clone().in_backups();
+        let Self { cluster, source, meta, .. } = self;
+        Ok((BackupWriter::new(cluster, machine.as_ref(), *source, meta, data.len()), data))
+    }
+
     fn encode(&self, buffered_bytes_max: u64) -> Result<Encoded, ReplayError> {
-        self.replica.freeze().encode(buffered_bytes_max).map_err(ReplayError::of_replica)
+        self.replica.freeze_for_backup().encode(buffered_bytes_max).map_err(ReplayError::of_replica)
     }
 
     /// The log time of the last applied entry.

@@ -27,6 +27,7 @@ mod fingerprints;
 mod first_start;
 mod full_cluster;
 mod groups;
+mod history;
 mod idle;
 mod initial_state;
 mod leadership;

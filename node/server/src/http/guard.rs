@@ -12,6 +12,7 @@ use super::budget::SMALL_BYTES_MAX;
 use super::gate::Operation;
 use super::quotas::check_key_quota;
 use super::{App, body, data_routes, route_label};
+use crate::http::gate::ClientInfo;
 use crate::http::headers::CommonHeaders;
 use crate::web::access::{Denied, Grant, PresentedToken, RequiredAccess, TokenHash, Tokens};
 use crate::web::response::Problem;
@@ -20,7 +21,7 @@ use axum::extract::{MatchedPath, Request, State};
 use axum::http::StatusCode;
 use axum::middleware::Next;
 use axum::response::Response;
-use holm_runtime::handle::with_client_token;
+use holm_runtime::handle::with_client;
 use hyper::body::{Frame, SizeHint};
 use std::pin::{Pin, pin};
 use std::sync::Arc;
@@ -69,9 +70,11 @@ pub(super) async fn guarded<'a, F: Future<Output = Result<Response, Problem>>>(
     };
     token.check()?;
 
+    let author = if is_read { None } else { name_client(request, &token) };
+
     // The future is pinned here, because `select!` would otherwise copy it.
     let admitted = Admitted { request, headers, grant, body };
-    let handling = pin!(with_client_token(token.hash(), handler(admitted)));
+    let handling = pin!(with_client(token.hash(), author, handler(admitted)));
     let outcome = tokio::select! {
         biased;
         result = handling => token.check().map(|()| result),
@@ -84,6 +87,13 @@ pub(super) async fn guarded<'a, F: Future<Output = Result<Response, Problem>>>(
         // A refusal would tell the client that its write had no effect.
         Err(_) => Err(unknown_outcome_error()),
     }
+}
+
+/// Returns the author of an admitted request's writes: its token's name, or else its address.
+fn name_client(request: &Request, token: &TokenWatch) -> Option<Arc<str>> {
+    let name = token.hash().and_then(|hash| token.initial.name_of(&hash));
+    let address = || Some(request.extensions().get::<ClientInfo>()?.address.to_canonical());
+    name.map(Arc::from).or_else(|| Some(address()?.to_string().into()))
 }
 
 /// The parts of a request that the fast path has read, and keeps outside the `Request`.

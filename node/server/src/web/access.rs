@@ -188,6 +188,11 @@ impl Tokens {
         Ok(self.find(token)?.map_or(Role::Admin.into(), |entry| entry.grant.clone()))
     }
 
+    /// Returns the name of a token that was already accepted, so the lookup may take any time.
+    pub(crate) fn name_of(&self, hash: &TokenHash) -> Option<&str> {
+        self.0.iter().find(|entry| entry.hash == *hash).map(|entry| entry.name.as_str())
+    }
+
     /// Returns the entry of `token`, or `None` if no tokens are configured.
     pub(crate) fn find(&self, token: PresentedToken) -> Result<Option<&TokenEntry>, Denied> {
         if self.is_empty() {

@@ -23,6 +23,8 @@ pub struct Action {
     pub ttl_ms: Option<u64>,
     /// Whether a write leaves an existing expiry time as it is.
     pub keeps_ttl: bool,
+    /// Whether a write has found no key of its name.
+    pub creates_key: bool,
     /// The amount that is added to a counter.
     pub by: Option<i64>,
     /// The number of keys or counters that were deleted by prefix.
@@ -78,7 +80,7 @@ impl Action {
     }
 
     fn put(key: String, Put { value, ttl_ms }: Put) -> Self {
-        Self { value: Some(value), ttl_ms, ..Self::on_key("put", key) }
+        Self { value: Some(value), ttl_ms, ..Self::on_key(PUT, key) }
     }
 
     fn of_edit(kind: EditKind, fields: &[u8], reply: &[u8]) -> Option<Vec<Self>> {
@@ -131,12 +133,14 @@ impl Action {
 
 /// The kind of a courier's command, which names no keys itself.
 pub const COURIER: &str = "courier";
+pub const EXPIRE: &str = "expire";
+pub const PUT: &str = "put";
 
 impl Store {
     /// Describes the keys that expire once the store advances to the log time `now`.
     #[doc(hidden)]
     pub fn expiries(&self, now: Duration) -> Vec<Action> {
-        self.keys.expired_by(now).into_iter().map(|key| Action::on_key("expire", key)).collect()
+        self.keys.expired_by(now).into_iter().map(|key| Action::on_key(EXPIRE, key)).collect()
     }
 
     /// Describes the latest change of each key that has changed after `revision`.

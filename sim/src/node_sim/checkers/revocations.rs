@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 
 const ENVELOPE_V2: u8 = 2;
 const ENVELOPE_V3: u8 = 3;
+const NOTE: u8 = 4;
 const SYSTEM: u8 = 1;
 /// The size of an envelope of version 2 without an idempotency key.
 const HEADER_BYTES: usize = 19;
@@ -21,8 +22,13 @@ struct Revocations(BTreeMap<Vec<u8>, Index>);
 impl RunState for Revocations {}
 
 /// Returns the number of revocations that an entry's proposer knew, and the rest of the envelope
-/// in version 2.
+/// in version 2, without the note.
 pub(super) fn split_envelope(data: &[u8]) -> (u32, Cow<'_, [u8]>) {
+    let data = match data {
+        [NOTE, length, rest @ ..] => rest.get(usize::from(*length)..).unwrap_or(data),
+        _ => data,
+    };
+
     match data.strip_prefix(&[ENVELOPE_V3]).and_then(<[u8]>::split_first_chunk) {
         Some((known, rest)) => (u32::from_le_bytes(*known), [&[ENVELOPE_V2], rest].concat().into()),
         None => (0, data.into()),

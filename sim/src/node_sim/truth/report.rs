@@ -4,18 +4,22 @@ use super::{Truth, Verdict, each_field, equal, reaches, unless};
 use crate::common::excuse::Excuse;
 use crate::node_sim::checkers::reachability::Reachability;
 use crate::node_sim::checkers::{features, initial_version};
-use crate::node_sim::context::conditions::{is_witness, store_bytes_max, uses_store};
+use crate::node_sim::context::conditions::{
+    is_witness, store_bytes_max, uses_databases, uses_store,
+};
 use crate::node_sim::context::configurations::{self, Configuration};
 use crate::node_sim::context::findings::{event_count, may_be_corrupt};
+use crate::node_sim::context::running::muted;
 use crate::node_sim::context::{activity, cluster};
 use crate::node_sim::schedule::STATE_VERSION;
-use crate::node_sim::world::disk_faults::{sync_time, was_full};
+use crate::node_sim::world::disk_faults::{has_fault, sync_time, was_full};
 use crate::node_sim::world::host::CLUSTER_NAME;
 use crate::node_sim::world::member::{Member, configured};
 use holm_runtime::health::delivery::DeliveryReport;
 use holm_runtime::health::report::{MemberReport, StateReport};
 use holm_runtime::health::write_health::WriteHealth;
 use holm_runtime::members::{IncarnationNumber, MemberRole};
+use holm_runtime::storage::replay::RetainedLog;
 use holm_runtime::{DiskState, Role, Status};
 use serde_json::json;
 use std::collections::BTreeMap;
@@ -23,7 +27,7 @@ use std::time::Duration;
 
 /// The fields that a report omits while they are empty.
 const OPTIONAL: &str = "error_causes writes disk_space deliveries incarnations standings build \
-                        state_version store timeouts witness";
+                        history state_version store timeouts witness";
 
 /// The documented sync time from which a disk is slow, and the syncs of which it is the median.
 const SLOW_SYNC: Duration = Duration::from_millis(100);
@@ -80,6 +84,7 @@ impl Truth<'_> {
                 "disk" => compare_disk(member, status),
                 "writes" => self.compare_writes(member, report.writes),
                 "disk_space" => compare_space(member, report),
+                "history" => compare_history(member, report),
 
                 "state_version"
                 | "supported_state_version"
@@ -272,6 +277,28 @@ fn compare_disk(member: &Member, status: &Status) -> Verdict {
             unless(status.disk.for_ms > 0, "there is no problem")?;
             unless(is_writing && member.disk().is_faulty(), "the disk stores no entries")
         }
+    }
+}
+
+/// An undo reaches as far as a reader of the member's files does.
+fn compare_history(member: &Member, report: &MemberReport) -> Verdict {
+    let has_database = uses_databases() && !uses_store();
+    let has_history =
+        report.status.formed && !is_witness(member.node) && !member.is_in_memory() && !has_database;
+    let Some(history) = report.history else { return unless(has_history, "the member has one") };
+    unless(!has_history, "the member has none")?;
+
+    if has_fault(member.node) || may_be_corrupt() {
+        return Ok(());
+    }
+
+    let start = cluster::state(member.node).map_or(0, |core| core.start);
+    match muted(|| RetainedLog::from_disk(&member.disk().duplicate().attach())) {
+        // A member whose log begins before its snapshots names the newer of them.
+        Ok(log) if history.first_index == report.status.snapshot && log.start().0 > start => Ok(()),
+        Ok(log) => equal(history.first_index, log.range().start().0),
+        // A new member may have no committed entry yet.
+        Err(error) => unless(history.first_index > 1, &error.to_string()),
     }
 }
 

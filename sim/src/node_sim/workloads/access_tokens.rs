@@ -14,7 +14,7 @@ use crate::node_sim::world::register::{Change, Command};
 use crate::node_sim::world::requests::request;
 use holm_runtime::Error;
 use holm_runtime::config::token::TokenHash;
-use holm_runtime::handle::{NodeInternals, with_client_token};
+use holm_runtime::handle::{NodeInternals, with_client};
 
 const NAME: &str = "a revoked access token changes nothing";
 /// The register to which only this workload writes.
@@ -46,7 +46,7 @@ impl NodeClient {
             let command_number = number * REPETITIONS_MAX + position;
             let command = Command::new(self.id(), command_number, REGISTER, Change::Add(1));
             let id = command.id();
-            let proposal = with_client_token(Some(token), request!(once node.propose(command)));
+            let proposal = with_client(Some(token), None, request!(once node.propose(command)));
 
             let result = track(member, id, proposal).await;
             let revocation = revoked_at(token.as_bytes());

@@ -12,7 +12,7 @@
 
 use super::clients::{NodeClient, Observations};
 use super::recoveries::{self, Survivor};
-use super::{rewinds, store, tokens};
+use super::{rewinds, rotations, store, tokens};
 use crate::common::excuse::Excuse;
 use crate::common::random::Random;
 use crate::node_sim::checkers::system_model::SystemModel;
@@ -86,15 +86,21 @@ impl NodeClient {
 
         let Some(node) = member.any_node() else { return };
         let operation = self.trace_request("back-up", 0, 0, member_id);
-        let (consistency, required) = if self.next_random().is_multiple_of(2) {
+        let is_local = self.next_random().is_multiple_of(2);
+        let (consistency, required) = if is_local {
             (Consistency::Local, node.status().borrow().applied)
         } else {
             (Consistency::Linearizable, log_time::last_index())
         };
 
         let options = ReadOptions { consistency, timeout: None };
-        match with_node!(node, node => take_backup(node, options, operation).await) {
-            Ok(backup) => {
+        let result = with_node!(node, node => match is_local && !seed.is_multiple_of(3) {
+            true => rotations::rotate(node, seed).await,
+            false => take_backup(node, options, operation).await.map(Some),
+        });
+        match result {
+            Ok(None) => self.trace_response(operation, 0),
+            Ok(Some(backup)) => {
                 count_event("backups taken");
                 let index = backup.index().0;
                 self.trace_response(operation, index);

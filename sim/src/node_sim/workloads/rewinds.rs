@@ -5,6 +5,7 @@
 //! - A rewind offers only committed entries, and yields the members' state at its index.
 //! - Only corruption, or a member without a history of its own, makes a rewind fail.
 //! - The storage of a database is refused.
+//! - The note of an entry names the member through which its author has written it.
 
 use super::backups::Failure;
 use super::recoveries::Survivor;
@@ -18,11 +19,12 @@ use crate::node_sim::context::findings::{Findings, count_event, report};
 use crate::node_sim::schedule::streams;
 use crate::node_sim::world::member::{Member, configured};
 use crate::node_sim::world::register::Register;
+use crate::node_sim::world::requests::author_at;
 use crate::node_sim::world::separate;
 use bytes::Bytes;
 use holm_runtime::storage::replay::{EntrySummary, RetainedLog};
 use holm_runtime::store::Store;
-use holm_runtime::{Index, Replay, ReplayError, StateMachine};
+use holm_runtime::{EntryNote, Index, Replay, ReplayError, StateMachine};
 use holm_wal::SimDisk;
 use std::collections::BTreeSet;
 
@@ -137,6 +139,8 @@ fn rewind(copy: &Directory, random: &mut Random) -> Result<(), Failure> {
         return Err(format!("it offers index {last}, but {} is committed", copy.committed).into());
     }
 
+    check_notes(&log)?;
+
     let index = random.between(first, last);
     let mut entries = log.entries(log.start(), Index(index)).flatten();
     let events = [
@@ -169,6 +173,20 @@ fn rewind(copy: &Directory, random: &mut Random) -> Result<(), Failure> {
 
     for (event, _) in events.into_iter().filter(|(_, has_occurred)| *has_occurred) {
         count_event(event);
+    }
+    Ok(())
+}
+
+fn check_notes(log: &RetainedLog) -> Result<(), Failure> {
+    for entry in log.entries(log.start(), *log.range().end()).flatten() {
+        let Some(EntryNote { member, author: Some(author), .. }) = EntrySummary::of(&entry).note
+        else {
+            continue;
+        };
+        if author != author_at(member) {
+            return Err(format!("entry {} is by {author}, but via {member}", entry.id).into());
+        }
+        count_event("notes compared");
     }
     Ok(())
 }

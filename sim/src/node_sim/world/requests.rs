@@ -102,8 +102,15 @@ pub(crate) async fn be_patient_during(check: impl Future<Output = ()>) {
     Requests::with(|requests| requests.random = random);
 }
 
-/// Gives half of the handles a timeout of their own, while the callers are impatient.
+/// Returns the author that the clients of a member name.
+pub(crate) fn author_at(member: u64) -> String {
+    format!("a client of member {member}")
+}
+
+/// Gives a client's handle an author. Half of the handles also get a timeout of their own, while
+/// the callers are impatient.
 pub(crate) fn connect<S: StateMachine>(node: Node<S>) -> Node<S> {
+    let node = node.with_author(author_at(node.id()));
     let millis_max = 1 + setting(|settings| settings.recovery_timeout) / 2_000;
     match draw(|random| (random.one_in(2), random.logarithmic(1..=millis_max))) {
         Some((true, millis)) => node.with_request_timeout(Duration::from_millis(millis)),

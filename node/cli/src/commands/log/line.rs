@@ -1,8 +1,10 @@
 //! The output of `holm inspect log`, as a table or as JSON Lines.
 
+use super::origin::Origin;
 use crate::commands::Output;
 use crate::commands::courier::pluralize;
 use crate::commands::kv::export_file::to_line;
+use crate::commands::output::format_age;
 use base64ct::{Base64, Encoding};
 use holm_raft_core::Index;
 use holm_runtime::storage::replay::EntrySummary;
@@ -12,8 +14,10 @@ use serde::{Serialize, Serializer};
 use serde_json::json;
 use std::fmt::Write;
 
-/// The width of the column with the age.
-const AGE_WIDTH: usize = 8;
+/// The width of the column with the date or the age.
+const DATE_WIDTH: usize = 21;
+/// The width of the column with the author, unless a name is longer.
+const BY_WIDTH: usize = 16;
 
 /// Returns the first line, which says how far back the log reaches, and a table's legend.
 pub(super) fn header(output: Output, node: u64, first: Index, last: Index, span_ms: u64) -> String {
@@ -26,11 +30,12 @@ pub(super) fn header(output: Output, node: u64, first: Index, last: Index, span_
     let width = index_width(last);
     format!(
         "member {node} retains the states from index {first} to {last}, which span {} of log time\n\
-         ages count back from entry {last}, not from now\n\
-         {:>width$}  {:>AGE_WIDTH$}  ACTION\n",
-        format_time(span_ms),
+         a date is by the clock of the member after `via`, and ? marks a doubtful one\n\
+         {:>width$}  {:DATE_WIDTH$}  {:BY_WIDTH$}  ACTION\n",
+        format_age(span_ms),
         "INDEX",
-        "AGE"
+        "DATE (UTC)",
+        "BY"
     )
 }
 
@@ -40,6 +45,8 @@ pub(super) struct Line<'a> {
     index: u64,
     /// The log time from this entry to the newest one.
     age_ms: u64,
+    #[serde(flatten)]
+    origin: Option<Origin<'a>>,
     action: &'static str,
     #[serde(skip_serializing_if = "Option::is_none")]
     key: Option<&'a str>,
@@ -63,6 +70,8 @@ pub(super) struct Line<'a> {
     ttl_ms: Option<u64>,
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     keeps_ttl: bool,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    created: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
     no_effect: Option<&'static str>,
     #[serde(skip_serializing_if = "Option::is_none", serialize_with = "as_base64")]
@@ -74,6 +83,7 @@ impl<'a> Line<'a> {
     pub(super) fn new(
         index: Index,
         age_ms: u64,
+        origin: Option<Origin<'a>>,
         entry: &'a EntrySummary,
         action: &'a Action,
     ) -> Self {
@@ -85,6 +95,7 @@ impl<'a> Line<'a> {
         Self {
             index: index.0,
             age_ms,
+            origin,
             action: action.kind,
             key: action.key.as_deref(),
             prefix: action.prefix.as_deref(),
@@ -96,6 +107,7 @@ impl<'a> Line<'a> {
             bytes: bytes.or_else(|| is_opaque.then(command_bytes)).map(|bytes| bytes as u64),
             ttl_ms: action.ttl_ms,
             keeps_ttl: action.keeps_ttl,
+            created: action.creates_key,
             no_effect: action.no_effect,
             value: None,
         }
@@ -112,18 +124,19 @@ impl<'a> Line<'a> {
         }
 
         let width = index_width(last);
-        let age = format_time(self.age_ms);
+        let (date, by) = (self.date_cell(), self.by_cell());
         let action = self.action.replace('_', " ");
-        write!(text, "{:>width$}  {age:>AGE_WIDTH$}  {action}", self.index).expect("text can grow");
+        write!(text, "{:>width$}  {date:DATE_WIDTH$}  {by:BY_WIDTH$}  {action}", self.index)
+            .expect("text can grow");
 
         if let Some(name) = self.key.or(self.prefix) {
             *text += " ";
             *text += &quote(name);
         }
 
-        let notes = self.notes();
-        if !notes.is_empty() {
-            *text += &format!(" ({})", notes.join(", "));
+        let details = self.details();
+        if !details.is_empty() {
+            *text += &format!(" ({})", details.join(", "));
         }
 
         match self.value.map(|value| (value, std::str::from_utf8(value))) {
@@ -136,20 +149,43 @@ impl<'a> Line<'a> {
         *text += "\n";
     }
 
-    fn notes(&self) -> Vec<String> {
+    /// Log time runs no faster than real time, so an age is only a lower bound.
+    fn date_cell(&self) -> String {
+        match self.origin {
+            None => format!("at least {} old", format_age(self.age_ms)),
+            Some(Origin { date: None, .. }) => "unknown".to_owned(),
+            Some(Origin { date: Some(date), doubtful_date, .. }) => {
+                let date = date.to_string().replace('T', " ");
+                date.replace('Z', if doubtful_date { "?" } else { "" })
+            }
+        }
+    }
+
+    fn by_cell(&self) -> String {
+        match self.origin {
+            None => "-".to_owned(),
+            Some(Origin { author: None, via, .. }) => format!("via {via}"),
+            Some(Origin { author: Some(author), via, .. }) => {
+                format!("{} via {via}", quote(author))
+            }
+        }
+    }
+
+    fn details(&self) -> Vec<String> {
         let noun = if self.action == "delete_prefix" { "key" } else { "counter" };
-        let notes = [
+        let details = [
             self.detail.map(str::to_owned),
             self.by.map(|by| format!("{by:+}")),
             self.deleted.map(|count| pluralize(count, noun)),
             self.deleted_in_all.map(|count| format!("{} in all prefixes", pluralize(count, noun))),
             self.commands.map(|count| pluralize(count, "command")),
             self.bytes.map(|count| pluralize(count, "byte")),
-            self.ttl_ms.map(|ttl_ms| format!("TTL {}", format_time(ttl_ms))),
+            self.ttl_ms.map(|ttl_ms| format!("TTL {}", format_age(ttl_ms))),
             self.keeps_ttl.then(|| "keeps TTL".to_owned()),
+            self.created.then(|| "new key".to_owned()),
             self.no_effect.map(|reason| format!("no effect: {reason}")),
         ];
-        notes.into_iter().flatten().collect()
+        details.into_iter().flatten().collect()
     }
 }
 
@@ -163,26 +199,11 @@ fn index_width(last: Index) -> usize {
 
 /// Escapes a user's text, and quotes it unless it is one plain word, so that it can't pass for a
 /// part of the listing.
-fn quote(text: &str) -> String {
+pub(super) fn quote(text: &str) -> String {
     let is_special = |character: char| character.is_whitespace() || "\"\\(=".contains(character);
     let escaped = escape(text);
     if !text.is_empty() && !text.contains(is_special) && escaped == text {
         return text.to_owned();
     }
     format!("\"{}\"", escape(&text.replace('\\', "\\\\").replace('"', "\\\"")))
-}
-
-/// Formats a time in its two largest units, such as `3h 20m`.
-fn format_time(millis: u64) -> String {
-    const MINUTE: u64 = 60;
-    const HOUR: u64 = 60 * MINUTE;
-    const DAY: u64 = 24 * HOUR;
-
-    match millis / 1_000 {
-        0 => format!("{millis}ms"),
-        seconds @ ..MINUTE => format!("{seconds}s"),
-        seconds @ ..HOUR => format!("{}m {}s", seconds / MINUTE, seconds % MINUTE),
-        seconds @ ..DAY => format!("{}h {}m", seconds / HOUR, seconds % HOUR / MINUTE),
-        seconds => format!("{}d {}h", seconds / DAY, seconds % DAY / HOUR),
-    }
 }

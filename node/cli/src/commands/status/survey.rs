@@ -183,6 +183,7 @@ impl<'a> Surveyor<'a> {
 /// Completes a member's collected `report` with the one that came from its endpoint.
 fn fill_gaps(report: &mut MemberReport, direct: &MemberReport) {
     report.disk_space = report.disk_space.or(direct.disk_space);
+    report.history = report.history.or(direct.history);
     if report.error_causes.is_none() {
         report.error_causes.clone_from(&direct.error_causes);
     }

@@ -1,6 +1,7 @@
 //! The text output of `holm status`: the verdict, the member table and the problems.
 
 use super::details::{format_details, format_timeouts};
+use crate::commands::output::format_age;
 use holm_runtime::cluster::members::MemberRole;
 use holm_runtime::handle::Versions;
 use holm_runtime::health::diagnosis::{
@@ -8,7 +9,7 @@ use holm_runtime::health::diagnosis::{
     name_members,
 };
 use holm_runtime::health::status::Role;
-use holm_runtime::{Loss, Timeouts, WitnessState, WitnessStatus};
+use holm_runtime::{Loss, Timeouts, UndoHistory, WitnessState, WitnessStatus};
 use holm_server::terminal::{align_columns, escape};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::SystemTime;
@@ -55,6 +56,10 @@ pub(super) fn format_report(survey: &Survey, diagnosis: &Diagnosis, detail: Deta
         append_versions(&mut text, versions);
     }
 
+    if let Some(line) = describe_history(survey) {
+        text.push('\n');
+        append_wrapped(&mut text, &line);
+    }
     for line in describe_short_lived(survey, SystemTime::now()) {
         append_wrapped(&mut text, &line);
     }
@@ -105,6 +110,16 @@ fn format_verdict(cluster: &Cluster<'_>, verdict: Verdict) -> String {
     let total = latest.members.len();
     let count = if total == 0 { String::new() } else { format!(", {up} of {total} members up") };
     format!("cluster {} is {verdict}: {leader}{count}", latest.cluster)
+}
+
+/// Says how far back an undo reaches, on the member that has the longest history.
+fn describe_history(survey: &Survey) -> Option<String> {
+    let histories =
+        survey.newest_reports().into_iter().filter_map(|(id, report)| Some((id, report.history?)));
+    let (id, UndoHistory { first_index, age_ms, .. }) =
+        histories.min_by_key(|(_, history)| history.first_index)?;
+    let age = format_age(age_ms);
+    Some(format!("an undo reaches back at least {age}, to index {first_index} on member {id}"))
 }
 
 /// Names the witness and its state.

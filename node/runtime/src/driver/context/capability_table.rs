@@ -5,7 +5,7 @@
 //! saved in a file, and never enter the log, which would rule out a downgrade.
 
 use crate::cluster::capabilities::{
-    AgedConfirmation, Capabilities, MemberSupport, Presence, Survey,
+    AgedConfirmation, Capabilities, Capability, MemberSupport, Presence, Survey,
 };
 use crate::cluster::member_info::MemberInfo;
 use crate::messages::identity::{Identity, MachineName, Mismatch};
@@ -81,6 +81,26 @@ impl CapabilityTable {
 
         let remembered = self.confirmations.get(&member).map(|known| known.capabilities);
         self.of_peer(member.node).or(remembered)
+    }
+
+    /// Returns whether every data member has confirmed `capability`. An absent voter may have been
+    /// downgraded since. So may a learner, but learners may never all be online at once.
+    pub(crate) fn have_all_confirmed(
+        &self,
+        capability: Capability,
+        me: MemberId,
+        configuration: &Configuration,
+    ) -> bool {
+        let has_confirmed = |id: MemberId| {
+            let is_absent_learner = configuration.role(id) == Some(MemberRole::Learner)
+                && !self.connections.contains_key(&id.node);
+            let is_current = is_absent_learner || self.of_peer(id.node).is_some();
+            is_current && self.last_confirmed(id).is_some_and(|build| build.includes(capability))
+        };
+
+        let ids = configuration.members().map(|(member, _)| member.id);
+        let mut peers = ids.filter(|id| *id != me && !configuration.is_witness(*id));
+        self.own.includes(capability) && peers.all(has_confirmed)
     }
 
     /// Returns all confirmations, without their ages.

@@ -6,10 +6,12 @@ use super::applier_handle::{ApplierHandle, StateKind};
 use super::export::Exporter;
 use super::save_failures::{Purpose, SaveFailures};
 use crate::cluster::error::Error;
+use crate::config::Config;
 use crate::config::metrics::{CorruptFile, MetricsRecorder};
 use crate::config::stop::Stop;
 use crate::driver::context::{Context, DiskEvent};
 use crate::driver::log::writer::{LogWriter, wal_failure};
+use crate::health::history::UndoHistory;
 use crate::messages::control::{CallError, FetchRequest};
 use crate::state::applier::StateCopy;
 use crate::state::replica::database::is_checkpoint;
@@ -26,6 +28,7 @@ use holm_raft_core::{
     Body, Chunk, EntryId, Index, Input, MemberId, Message, NodeId, Outbound, SnapshotId,
     SnapshotMeta, Term, bug,
 };
+use holm_wal::Durability;
 use holm_wal::{Job, Snapshot, Snapshots};
 use std::collections::BTreeMap;
 use std::io::{self, ErrorKind};
@@ -41,6 +44,8 @@ pub(super) const BUFFERED_BYTES_MAX: u64 = 32 << 20;
 /// copy-on-write state frozen for longer. The copies that concurrent writes make in that time would
 /// use more memory than the buffer.
 const BUFFERED_RATIO: u64 = 12;
+/// The default of `snapshot_entries` on a member for which a long log only costs space.
+const ENTRIES_WITHOUT_HISTORY: u64 = 50_000;
 
 /// The snapshots on this member's disk, and the snapshots that are being taken, received or sent.
 pub(crate) struct SnapshotManager {
@@ -353,6 +358,36 @@ impl SnapshotManager {
         Ok(())
     }
 
+    /// Whether earlier states can be replayed from this member's files.
+    fn has_history(&self, cx: &Context) -> bool {
+        !cx.is_witness && !self.has_database && cx.env.disk.lasts() == Durability::ForGood
+    }
+
+    /// Returns how far back those states reach at least.
+    pub(super) fn history(&self, cx: &Context, log: &LogWriter) -> Option<UndoHistory> {
+        if !self.has_history(cx) || !cx.has_cluster() {
+            return None;
+        }
+
+        // After a failed save or a crash, the log may begin before the snapshots that remain.
+        let mut start = log.wal().start();
+        if start.id.index > Index(0) && !self.files.contains(start.id.index) {
+            start = self.newest.as_ref()?.meta.log_start();
+        }
+        bug!(HistoryIgnoresCompaction => start.id.index = Index(0));
+
+        let age_ms = cx.system.now().0.saturating_sub(start.time.0);
+        Some(UndoHistory { first_index: start.id.index.0.max(1), age_ms })
+    }
+
+    /// Returns the number of entries between two snapshots.
+    fn entries_max(&self, cx: &Context) -> u64 {
+        match cx.config.snapshot_entries {
+            Config::DEFAULT_SNAPSHOT_ENTRIES if !self.has_history(cx) => ENTRIES_WITHOUT_HISTORY,
+            configured => configured,
+        }
+    }
+
     /// Whether a snapshot at the index `last` is due, after the log has grown by `bytes`.
     ///
     /// A snapshot is due when the log has exceeded a configured threshold and has also grown in
@@ -364,7 +399,7 @@ impl SnapshotManager {
             return true;
         });
         let bytes_max = cx.config.snapshot_log_bytes.min(cx.log_share_bytes);
-        let exceeds_threshold = new_entries >= cx.config.snapshot_entries
+        let exceeds_threshold = new_entries >= self.entries_max(cx)
             || limit::is_hit(Limit::SnapshotLogBytes, bytes >= bytes_max);
         let has_grown_enough = exceeds_threshold
             && self.newest.as_ref().is_none_or(|newest| bytes >= log_bytes_min(newest));

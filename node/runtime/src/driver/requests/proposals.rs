@@ -6,6 +6,7 @@ use crate::driver::context::Context;
 use crate::driver::machine::applier_handle::PendingProposals;
 use crate::state::envelope::{Body, Dedup, Envelope};
 use crate::state::reply::{Proposer, RequestError};
+use crate::state::system::Command;
 use bytes::BytesMut;
 use holm_raft_core::{EntryId, Index, Input, PeerLink, ProposalOutcome, RequestNumber, Term, bug};
 use std::collections::BTreeMap;
@@ -27,6 +28,8 @@ pub(crate) struct Proposal {
     pub(crate) deduplication: Dedup,
     /// The number of revoked access tokens against which the caller has checked its client.
     pub(crate) revocations: u32,
+    /// The name for the entry's note.
+    pub(crate) author: Option<Arc<str>>,
     /// The time at which the caller times out.
     pub(crate) deadline: Instant,
     /// If set, the command is appended only while this member is the leader of this term.
@@ -251,15 +254,20 @@ impl Proposals {
         }
 
         let now = cx.read_clock();
+        let notes = cx.note_writer();
         let encoded_bytes_max = |proposal: &Proposal| {
             let (body, _reservation) = &*proposal.command;
-            Envelope::bytes_max(&proposal.deduplication, body)
+            let author = proposal.author.as_deref().unwrap_or_default();
+            let note_bytes = notes.as_ref().map_or(0, |notes| notes.bytes(author));
+            note_bytes + Envelope::bytes_max(&proposal.deduplication, body)
         };
         let mut buffer = BytesMut::with_capacity(proposals.iter().map(encoded_bytes_max).sum());
 
         let mut first = None;
         let mut callers = Vec::with_capacity(proposals.len());
-        for Proposal { command, deduplication, revocations, deadline, reply, .. } in proposals {
+        for Proposal { command, deduplication, revocations, author, deadline, reply, .. } in
+            proposals
+        {
             let number = cx.next_request_number();
             first.get_or_insert(number);
 
@@ -270,10 +278,24 @@ impl Proposals {
             callers.push(Some(pending));
             bug!(ProposalSometimesLost => if cx.env.entropy.draw().is_multiple_of(50) { continue });
 
-            // The boot id and the number let this member find the caller when the entry is applied.
             let (body, _reservation) = &*command;
-            Envelope { boot: cx.boot_id, number, revocations, dedup: deduplication, body }
-                .encode_into(&mut buffer);
+            let is_periodic = matches!(body, Body::System(bytes) if Command::is_periodic(bytes));
+            let notes = notes.as_ref().filter(|_| !is_periodic);
+            if let Some(notes) = notes {
+                notes.write(author.as_deref().unwrap_or_default(), &mut buffer);
+            }
+
+            // The boot id and the number let this member find the caller when the entry is applied.
+            let has_note = notes.is_some();
+            Envelope {
+                boot: cx.boot_id,
+                number,
+                revocations,
+                has_note,
+                dedup: deduplication,
+                body,
+            }
+            .encode_into(&mut buffer);
             cx.raft.step(Input::Propose { number, data: buffer.split().freeze() });
         }
 

@@ -7,18 +7,21 @@ use crate::config::blocking::run_blocking;
 use crate::driver::DriverRequest;
 use crate::driver::requests::memory_budget::Reservation;
 use crate::handle::member::BackupState;
-use crate::handle::read::ReadOptions;
+use crate::handle::read::{Consistency, ReadOptions};
 use crate::handle::{Deadline, Handle};
 use crate::messages::identity::MachineName;
 use crate::state::applier::StateCopy;
 use crate::state::replica::ReplicaError;
 use crate::state::replica::frozen::Encoded;
 use crate::state::views::CancelOnDrop;
+use crate::storage::backup::rotation::{self, Rotated};
 use crate::storage::backup::{Backup, BackupWriter, NAMED_VERSION, TYPED_VERSION};
 use bytes::Bytes;
 use holm_raft_core::limit::Limit;
 use holm_raft_core::{Index, bug};
+use holm_wal::Disk;
 use std::io::{self, ErrorKind, Write};
+use std::path::PathBuf;
 use std::sync::Arc;
 use tokio::sync::{mpsc, oneshot};
 
@@ -87,6 +90,38 @@ impl Handle {
             Ok((meta.last.index, writer))
         };
         run_blocking(write).await
+    }
+
+    /// Implements [`Node::rotate_backups`](crate::Node::rotate_backups).
+    pub(crate) async fn rotate_backups(&self, directory: PathBuf) -> Result<Rotated, Error> {
+        self.rotate_backups_on(move || Ok(Arc::new(rotation::open(&directory)?))).await
+    }
+
+    /// Like [`rotate_backups`](Self::rotate_backups), on the disk that `open` returns.
+    pub async fn rotate_backups_on(
+        &self,
+        open: impl FnOnce() -> Result<Arc<dyn Disk>, Error> + Send + 'static,
+    ) -> Result<Rotated, Error> {
+        let options = ReadOptions { consistency: Consistency::Local, timeout: None };
+        let (StateCopy { meta, encode }, reservation) = self.copy_state(options).await?;
+        let cancel_on_drop = CancelOnDrop::default();
+        let control = cancel_on_drop.0.clone();
+
+        // The member may have applied further changes since the copy, which lacks them.
+        let changed = self.system.last_change().max(meta.configuration_index).min(meta.last.index);
+
+        let backups = Arc::clone(&self.backups);
+        let machine = self.machine_in_backups(TYPED_VERSION);
+        run_blocking(move || {
+            let _reservation = reservation;
+            let BackupState { cluster, member, .. } = &*backups;
+            rotation::rotate(&*open()?, *member, changed, || {
+                let data =
+                    encode(BUFFERED_BYTES_MAX, &control).map_err(|error| encode_error(&error))?;
+                Ok((BackupWriter::new(cluster, machine.as_ref(), *member, &meta, data.len()), data))
+            })
+        })
+        .await
     }
 
     /// Like [`backup`](crate::Node::backup), but encodes the file while it is read. `format_max` is
@@ -162,7 +197,7 @@ impl Handle {
         mut options: ReadOptions,
         read_deadline: Deadline,
     ) -> Result<StateCopy, Error> {
-        bug!(BackupSkipsReadIndex => options.consistency = crate::Consistency::Local);
+        bug!(BackupSkipsReadIndex => options.consistency = Consistency::Local);
         // The read waits until the local state satisfies the requested consistency.
         self.read_barrier(options).await?;
         bug!(BackupWaitsForNextEntry => {

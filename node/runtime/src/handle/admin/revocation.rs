@@ -8,7 +8,7 @@ use super::maintenance::{Request, explain};
 use crate::cluster::capabilities::TOKEN_REVOCATION;
 use crate::cluster::error::Error;
 use crate::config::token::TokenHash;
-use crate::handle::member::client_token::{client_token, revoked_error};
+use crate::handle::member::client::{client_token, revoked_error};
 use crate::handle::{Deadline, Handle};
 use crate::state::system::revoked_tokens;
 use crate::state::system::{Command, Reply};

@@ -172,6 +172,12 @@ impl<S: StateMachine> Leadership<S> {
         Self::new(self.node.with_fingerprint(fingerprint.as_ref()), self.term)
     }
 
+    /// Like [`Node::with_author`](crate::Node::with_author), for the same leadership.
+    #[must_use]
+    pub fn with_author(&self, author: impl AsRef<str>) -> Self {
+        Self::new(self.node.with_author(author.as_ref()), self.term)
+    }
+
     /// Like [`Node::propose_batch`](crate::Node::propose_batch), with the restrictions of
     /// [`propose`](Self::propose).
     ///

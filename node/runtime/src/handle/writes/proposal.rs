@@ -71,6 +71,7 @@ impl Handle {
                 command: Arc::clone(&command),
                 deduplication: dedup.clone(),
                 revocations: self.check_client_token()?,
+                author: self.author()?,
                 deadline: extended_until,
                 leader_term: self.settings.leader_term,
                 reply: Proposer(reply),

@@ -47,7 +47,8 @@ impl Survey {
     }
 
     /// Returns the newest report of each member that has responded.
-    pub(super) fn newest_reports(&self) -> BTreeMap<u64, &MemberReport> {
+    #[must_use]
+    pub fn newest_reports(&self) -> BTreeMap<u64, &MemberReport> {
         self.reports().map(|report| (report.status.node, report)).collect()
     }
 

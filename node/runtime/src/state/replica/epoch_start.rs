@@ -136,8 +136,14 @@ impl EpochStart {
     fn push(&mut self, command: &system::Command, index: Index, time: LogTime) {
         let body = Body::System(command.encode());
         let dedup = Dedup::Idempotent;
-        let envelope =
-            Envelope { boot: Boot(0), number: RequestNumber(0), revocations: 0, dedup, body };
+        let envelope = Envelope {
+            boot: Boot(0),
+            number: RequestNumber(0),
+            revocations: 0,
+            has_note: false,
+            dedup,
+            body,
+        };
         self.commands.push(Record { index, time, data: envelope.encode() });
     }
 
@@ -285,6 +291,7 @@ mod tests {
             boot: Boot(1),
             number: RequestNumber(1),
             revocations: 0,
+            has_note: false,
             dedup: Dedup::None,
             body,
         };

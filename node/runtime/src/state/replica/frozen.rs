@@ -252,15 +252,23 @@ impl<S: StateMachine> Replica<S> {
         if self.is_durable() { self.checkpoint() } else { Ok(self.freeze().into_encoder()) }
     }
 
-    /// Returns the encoder of a snapshot with the whole state, for a backup or for a follower.
+    /// Returns the encoder of a snapshot with the whole state, for a follower.
     pub(crate) fn copy_whole(&mut self) -> EncodeFn {
-        if self.is_durable() {
-            return self.export(&self.disk());
-        }
+        if self.is_durable() { self.export(&self.disk()) } else { self.freeze().into_encoder() }
+    }
 
+    /// Like [`copy_whole`](Self::copy_whole), for a backup.
+    pub(crate) fn copy_for_backup(&mut self) -> EncodeFn {
+        if self.is_durable() { self.copy_whole() } else { self.freeze_for_backup().into_encoder() }
+    }
+
+    /// Like [`freeze`](Self::freeze). A backup has no log, so the notes need not keep 0.1.6 from
+    /// reading it.
+    pub(crate) fn freeze_for_backup(&self) -> Frozen<S::Snapshot> {
         let mut frozen = self.freeze();
+        frozen.own.system.has_notes = false;
         bug!(BackupWithoutRetries => frozen.own.retries.keys = Default::default());
-        frozen.into_encoder()
+        frozen
     }
 
     /// Replaces the replicated state with a snapshot that was taken after the entry with this index

@@ -137,8 +137,14 @@ impl<S: StateMachine> AnyHarness for Harness<S> {
             Payload::RaiseVersion(version) => system(system::Command::RaiseVersion(*version)),
         };
 
-        let envelope =
-            Envelope { boot: Boot(1), number: RequestNumber(1), revocations: 0, dedup, body };
+        let envelope = Envelope {
+            boot: Boot(1),
+            number: RequestNumber(1),
+            revocations: 0,
+            has_note: false,
+            dedup,
+            body,
+        };
         let output = self.strictly(|replica| replica.apply(&envelope, at.index, log_time(at)))?;
         let (replies, index) = match output {
             Ok(ProposalOutput::Applied(Applied { reply, index })) => (vec![reply], index),

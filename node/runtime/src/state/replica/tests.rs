@@ -34,7 +34,14 @@ fn add(number: i64, name: &'static str) -> Envelope {
     let command = Bytes::from(postcard::to_stdvec(&number).unwrap());
     let dedup = Dedup::Keyed(idempotency_key(Bytes::from(name), &command, 1000));
     let body = Body::Command(command);
-    Envelope { boot: Boot(1), number: RequestNumber(1), revocations: 0, dedup, body }
+    Envelope {
+        boot: Boot(1),
+        number: RequestNumber(1),
+        revocations: 0,
+        has_note: false,
+        dedup,
+        body,
+    }
 }
 
 fn sum_replica(sum: i64) -> Replica<Sum> {
@@ -48,6 +55,18 @@ fn restore(replica: &mut Replica<Sum>, bytes: &[u8]) -> Result<(), ReplicaError>
 fn reply(outcome: ProposalResult<i64>) -> (i64, u64) {
     let Applied { reply, index } = outcome.unwrap().erase().downcast();
     (reply, index.0)
+}
+
+#[test]
+fn snapshot_records_notes_but_backup_does_not() {
+    let [plain, noted] = [false, true].map(|has_note| {
+        let mut replica = sum_replica(0);
+        let envelope = Envelope { has_note, ..add(1, "k") };
+        assert!(replica.apply(&envelope, Index(1), LogTime(1)).unwrap().is_ok());
+        [replica.freeze(), replica.freeze_for_backup()].map(|it| it.encode(0).unwrap().into_bytes())
+    });
+    assert_ne!(plain[0], noted[0]);
+    assert_eq!(plain[1], noted[1], "0.1.6 can read the backup");
 }
 
 #[test]
@@ -156,6 +175,7 @@ fn snapshot_includes_system_state() {
         boot: Boot(1),
         number: RequestNumber(1),
         revocations: 0,
+        has_note: false,
         dedup: Dedup::Idempotent,
         body: Body::System(system::Command::Ticket(command).encode()),
     };
@@ -178,6 +198,7 @@ fn system_command_key_cannot_be_reused() {
         boot: Boot(1),
         number: RequestNumber(1),
         revocations: 0,
+        has_note: false,
         dedup: Dedup::Keyed(dedup),
         body,
     };
@@ -204,7 +225,14 @@ fn snapshot_matches_golden_bytes() {
     };
     let in_session = |dedup, body: &'static [u8]| {
         let body = Body::Command(Bytes::from_static(body));
-        Envelope { boot: Boot(1), number: RequestNumber(1), revocations: 0, dedup, body }
+        Envelope {
+            boot: Boot(1),
+            number: RequestNumber(1),
+            revocations: 0,
+            has_note: false,
+            dedup,
+            body,
+        }
     };
     let position = SessionPosition { session: Index(4), number: 1, acknowledged: 0 };
     let opens = in_session(Dedup::OpensSession { retention: 100 }, b"");

@@ -49,6 +49,7 @@ pub struct SharedState {
     /// `NO_EXPIRY_MS` if nothing expires.
     app_expiry_ms: AtomicU64,
     last_write: AtomicU64,
+    last_change: AtomicU64,
     /// Notified when the state or the secrets change.
     changed: Notify,
     /// A copy of the number of revoked access tokens, which saves each command and request a lock.
@@ -185,6 +186,7 @@ impl SharedState {
             retries: Mutex::default(),
             app_expiry_ms: AtomicU64::new(NO_EXPIRY_MS),
             last_write: AtomicU64::new(0),
+            last_change: AtomicU64::new(0),
             common_version: AtomicU32::new(0),
             has_older_release: AtomicBool::new(false),
             is_outvoted: AtomicBool::new(false),
@@ -343,6 +345,17 @@ impl SharedState {
         Index(self.last_write.load(Ordering::Relaxed))
     }
 
+    pub(crate) fn set_last_change(&self, index: Index) {
+        self.last_change.store(index.0, Ordering::Relaxed);
+    }
+
+    /// Returns the index from which on no command has changed what a restore would keep: the
+    /// application's state, its version and the revoked tokens. A loaded snapshot counts as a
+    /// change.
+    pub(crate) fn last_change(&self) -> Index {
+        Index(self.last_change.load(Ordering::Relaxed))
+    }
+
     /// Returns the cluster's name and its internal epoch.
     pub(crate) fn name_and_epoch(&self) -> (&str, Epoch) {
         (&self.name, Epoch(self.epoch.load(Ordering::Relaxed)))
@@ -371,14 +384,21 @@ impl SharedState {
     /// Returns the capabilities that the applied state requires of every member.
     pub(crate) fn in_use(&self) -> Capabilities {
         let version = Capabilities::from(Capability::AutomaticVersion(self.version()));
-        let has_level_5 = self.revoked_token_count() > 0 || self.read().state.has_level_5;
-        if has_level_5 { version.union(LEVEL_5) } else { version }
+        let is_raised = self.with_state(|state, _| state.has_level_5 || state.has_notes);
+        if is_raised || self.revoked_token_count() > 0 { version.union(LEVEL_5) } else { version }
     }
 
     /// Records that the log has a batch of commands. Only the first call takes the write lock.
     pub(crate) fn record_batch(&self) {
         if !self.read().state.has_batches {
             self.write().state.has_batches = true;
+        }
+    }
+
+    /// Like [`record_batch`](Self::record_batch), for a note.
+    pub(crate) fn record_note(&self) {
+        if !self.read().state.has_notes {
+            self.write().state.has_notes = true;
         }
     }
 
@@ -619,6 +639,7 @@ impl SharedState {
     pub(crate) fn restore(&self, state: State, index: Index, time: LogTime) {
         // The snapshot may contain later writes than the last one that was applied here.
         self.set_last_write(Index(0));
+        self.set_last_change(index);
 
         let mut current = self.write();
         self.before_advance(&mut current, index);

@@ -1,6 +1,7 @@
 //! [`EntrySummary`]: what an entry is, as far as that is known without a state machine.
 
 use crate::state::envelope::{Body, Dedup, Envelope};
+use crate::state::note::EntryNote;
 use crate::state::system::records::is_record;
 use crate::state::system::{Command, claims, keys, tickets};
 use crate::storage::recover::NodeIds;
@@ -15,18 +16,24 @@ pub struct EntrySummary {
     pub detail: Option<String>,
     /// The encoded commands for the state machine.
     pub commands: Vec<Bytes>,
+    /// The date and the author.
+    pub note: Option<EntryNote>,
 }
 
 impl EntrySummary {
     /// Describes any entry. One that can't be decoded has the kind `unknown`.
     pub fn of(entry: &Entry) -> Self {
-        let envelope = match entry.kind {
-            EntryKind::Noop => return Self::new("new_leader", format!("term {}", entry.id.term)),
-            EntryKind::Configuration => return Self::of_configuration(entry.data.clone()),
-            EntryKind::Command => Envelope::decode(entry.data.clone()),
-        };
+        match entry.kind {
+            EntryKind::Noop => Self::new("new_leader", format!("term {}", entry.id.term)),
+            EntryKind::Configuration => Self::of_configuration(entry.data.clone()),
+            EntryKind::Command => {
+                Self { note: EntryNote::of(&entry.data), ..Self::of_command(entry.data.clone()) }
+            }
+        }
+    }
 
-        match envelope {
+    fn of_command(data: Bytes) -> Self {
+        match Envelope::decode(data) {
             Some(Envelope { dedup: Dedup::OpensSession { .. }, .. }) => Self::plain("open_client"),
             Some(Envelope { body: Body::System(command), .. }) => Self::of_system(&command),
             Some(Envelope { body, .. }) => {
@@ -39,7 +46,7 @@ impl EntrySummary {
     }
 
     const fn plain(kind: &'static str) -> Self {
-        Self { kind, detail: None, commands: Vec::new() }
+        Self { kind, detail: None, commands: Vec::new(), note: None }
     }
 
     fn new(kind: &'static str, detail: String) -> Self {

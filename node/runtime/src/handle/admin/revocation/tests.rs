@@ -4,7 +4,7 @@
 use super::*;
 use crate::Node;
 use crate::cluster::members::{Change, MembershipError};
-use crate::handle::member::client_token::with_client_token;
+use crate::handle::member::client::with_client;
 use crate::testing::Cluster;
 use holm_store::store::{Command, Store};
 
@@ -21,7 +21,7 @@ async fn revoke(node: &Node<Store>, token: TokenHash) -> Result<(), Error> {
 
 async fn add(node: &Node<Store>, token: Option<TokenHash>) -> Result<(), Error> {
     let add = node.propose(Command::Add { name: "n".into(), by: 1 });
-    with_client_token(token, add).await.map(drop)
+    with_client(token, None, add).await.map(drop)
 }
 
 async fn sum(node: &Node<Store>) -> i64 {
@@ -86,12 +86,12 @@ async fn returning_member_administers_nothing_for_revoked_token() {
             third.snapshot(),
         )
     };
-    let (change, transfer, compaction) = with_client_token(Some(LEAKED), requests).await;
+    let (change, transfer, compaction) = with_client(Some(LEAKED), None, requests).await;
     assert_eq!(change, Err(MembershipError::Failed(revoked_error())));
     assert_eq!(transfer, Err(MembershipError::Failed(revoked_error())));
     assert_eq!(compaction, Err(revoked_error()));
 
-    let remote = |token| with_client_token(Some(token), third.handle.snapshot_on(1));
+    let remote = |token| with_client(Some(token), None, third.handle.snapshot_on(1));
     assert_eq!(remote(LEAKED).await, Err(revoked_error().to_string()));
     assert!(remote(OTHER).await.is_ok());
 }
@@ -108,15 +108,15 @@ async fn member_with_full_disk_passes_on_a_membership_change() {
     assert_eq!(cluster[full].handle.catch_up().await, Err(Error::DiskFull));
 
     let demotion = cluster[full].change_members(Change::Demote { node: full }, None);
-    assert_eq!(with_client_token(Some(OTHER), demotion).await.err(), None);
+    assert_eq!(with_client(Some(OTHER), None, demotion).await.err(), None);
 }
 
 #[tokio::test(start_paused = true)]
 async fn two_tokens_cannot_revoke_each_other() {
     let cluster = Cluster::<Store>::start(3).await;
     let (first, second) = tokio::join!(
-        with_client_token(Some(OTHER), revoke(&cluster[1], LEAKED)),
-        with_client_token(Some(LEAKED), revoke(&cluster[2], OTHER)),
+        with_client(Some(OTHER), None, revoke(&cluster[1], LEAKED)),
+        with_client(Some(LEAKED), None, revoke(&cluster[2], OTHER)),
     );
 
     assert_ne!(first.is_ok(), second.is_ok());
