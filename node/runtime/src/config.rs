@@ -156,7 +156,7 @@ pub struct Config {
     /// that value for 50,000.
     pub snapshot_entries: u64,
     /// The number of bytes of applied entries after which a snapshot is taken, even if there are
-    /// fewer than [`snapshot_entries`](Self::snapshot_entries). Each entry counts 64 bytes in
+    /// fewer than [`snapshot_entries`](Self::snapshot_entries). Each entry counts 48 bytes in
     /// addition to its data. Default: 64 MiB.
     pub snapshot_log_bytes: u64,
     /// The maximum size of a snapshot chunk that is sent to a follower, in bytes. Default: 256 KiB.

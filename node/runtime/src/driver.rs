@@ -34,6 +34,7 @@ pub(crate) mod requests;
 mod tick_timer;
 
 pub use crate::messages::control::CallError;
+use crate::state::note;
 pub(crate) use context::start_policy::{StartMode, StartPolicy, UnknownDatabase};
 pub(crate) use housekeeping::interval_factor;
 pub(crate) use requests::proposals::Proposal;
@@ -319,10 +320,16 @@ impl Driver {
     }
 
     /// Passes a peer's Raft message to the core. Every such message enters the core here.
-    fn pass_to_core(&mut self, message: Message) {
+    fn pass_to_core(&mut self, mut message: Message) {
         let from = message.from;
         let kind = message.body.name();
         trace::received(&message);
+
+        if let Body::Propose { data, .. } = &mut message.body
+            && !self.cx.may_append_notes()
+        {
+            note::skip(data);
+        }
 
         let invalid_before = self.cx.raft.dropped().impossible;
         self.cx.raft.step(Input::Message(message));

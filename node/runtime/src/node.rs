@@ -645,8 +645,9 @@ impl<S: StateMachine> Node<S> {
     ///
     /// - If the application's state, the members and the revoked tokens have had no command since
     ///   the newest backup, the call only verifies that file.
-    /// - A backup is written only if five times its size and 32 MiB stay free. If the next one
-    ///   would not fit, fewer than seven are kept.
+    /// - A backup is written only if the free space and the member's files then amount to ten times
+    ///   its [state](crate::health::disk_space::DiskSpace::state_bytes), and 32 MiB stay free. On a
+    ///   disk that is too small for seven, it replaces the oldest.
     /// - An older backup is removed only after the newest is verified and durable. No other file is
     ///   ever removed, not even a backup from this member's earlier data directory.
     ///

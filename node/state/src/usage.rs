@@ -42,8 +42,8 @@ impl LimitCause {
     pub const fn hint(self) -> &'static str {
         match self {
             Self::DiskSpace => {
-                "that member is short of disk space: enlarge or free its disk, or delete keys or \
-                 counters"
+                "that member is short of disk space: enlarge its disk, remove old backups or other \
+                 files there, or delete keys or counters"
             }
             Self::MemoryPressure => {
                 "that member is short of memory: restart it to compact its heap, or add memory"

@@ -202,7 +202,10 @@ fn rotated_backup_is_written_only_after_a_change() {
     let saved = rotate();
     let path = saved.strip_prefix("saved ").unwrap().strip_suffix("; 1 kept, 0 removed").unwrap();
     assert_eq!(cluster.holm(1, &format!("kv get motd --backup {path}")).ok(), "first");
-    assert_eq!(rotate(), format!("nothing has changed since {path}; 1 kept, 0 removed"));
+    assert_eq!(
+        rotate(),
+        format!("this member's files have no change since {path}; 1 kept, 0 removed")
+    );
 
     cluster.put(1, "motd", "second");
     objects(&cluster, "--key motd", 2);

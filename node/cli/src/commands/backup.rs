@@ -54,10 +54,10 @@ hash for the name, but releases before 0.1.6 need --of '#HASH'. Release 0.1.0 di
 commit index, so its history ends at its newest snapshot until a later release has run on it.
 
 --rotate reads a member's files in the same way, so it needs no token, quorum or network. It writes
-a backup only if something has changed, and only if five times its size and 32 MiB stay free. Once
-that backup is verified, it removes all but the last seven, or more if the next would not fit. It
-removes only files that it has written for this data directory. With the --config of a witness or a
-member in memory, it does nothing.";
+a backup only after a write, and only if that leaves the member ten times the store's size, and
+32 MiB free. Once that backup is verified, it removes all but the last seven, or the oldest if that
+makes room for the next. It removes only files that it has written for this data directory. With the
+--config of a witness or a member in memory, it does nothing.";
 pub(super) const RESTORE_EXAMPLES: &str = "\
 Examples:
   holm restore harbour.backup --stage --config node1/holm.toml    # likewise on each machine
@@ -203,13 +203,14 @@ fn rotate(args: &BackupArgs) -> Result<(), Failure> {
 
     let progress = Spinner::indefinite("replaying the log");
     let log = retained::open(args.config.as_deref(), args.data_dir.as_deref())?;
-    let last = *log.range().end();
-    let result = Replay::rewind(log, Store::default(), last)?.rotate_backups(&args.file);
+    let (last, used_bytes) = (*log.range().end(), log.used_bytes());
+    let replay = Replay::rewind(log, Store::default(), last)?;
+    let result = replay.rotate_backups(&args.file, replay.state().bytes(), used_bytes);
     drop(progress);
 
     let rotated = result.map_err(|error| format!("{}: {error}", args.file.display()))?;
     let Rotated { file_name, is_new, kept, removed, .. } = rotated;
-    let outcome = if is_new { "saved" } else { "nothing has changed since" };
+    let outcome = if is_new { "saved" } else { "this member's files have no change since" };
     let path = args.file.join(file_name);
     print(format!("{outcome} {}; {kept} kept, {removed} removed\n", path.display()).as_bytes())
 }

@@ -29,7 +29,8 @@ Examples:
 Each line is one action of an entry. Its author is the name of the client's token, or without tokens
 the client's address, or the name that a program has given. Its date is by the clock of the member
 that accepted the request. The date is `unknown` if that clock was before 2027, and has a ? if it is
-in the future, or over a minute before an earlier entry's. Only the index orders the entries.
+in the future, or over a minute before an earlier entry's, which may itself be the wrong one. Only
+the index orders the entries.
 
 Renewals of claims, clock entries, changes of the members and the entries from before 0.2.0 have no
 date. Their age is the log time up to the newest entry, and the real age may be much higher.
@@ -169,16 +170,20 @@ pub(super) fn run(args: &LogArgs) -> Result<(), Failure> {
     drop(progress);
     print(text.as_bytes())?;
     if !has_lines {
-        print_error(&explain_empty_listing(args, &authors));
+        print_error(&explain_empty_listing(args, &authors, first));
     }
     Ok(())
 }
 
-/// Names some of the log's `authors` if the filter has another, which may be misspelt.
-fn explain_empty_listing(args: &LogArgs, authors: &BTreeSet<String>) -> String {
-    let problem = "no retained entry matches";
+/// Names some of the log's `authors` if the filter has another, which may be misspelt. `first` is
+/// the oldest retained index.
+fn explain_empty_listing(args: &LogArgs, authors: &BTreeSet<String>, first: Index) -> String {
+    let mut problem = "no retained entry matches".to_owned();
+    if first > Index(1) {
+        problem += &format!("; before index {first}, only a backup can show what has changed");
+    }
     if authors.is_empty() || args.author.as_ref().is_none_or(|name| authors.contains(name)) {
-        return problem.to_owned();
+        return problem;
     }
 
     let names: Vec<_> = authors.iter().map(|name| line::quote(name)).collect();

@@ -220,14 +220,28 @@ impl Context {
         number
     }
 
-    /// Returns the writer for the notes of new commands, once all members can read those.
+    /// Whether this member, as the leader, may append entries with notes. Only the leader decides
+    /// that, because a follower's configuration may lack a member of 0.1.6 that has joined since.
+    pub(crate) fn may_append_notes(&self) -> bool {
+        self.system.in_use().includes(NOTES)
+            || self.capabilities.have_all_confirmed(NOTES, self.me, self.raft.configuration())
+    }
+
+    /// Returns the writer for the notes of new commands, if the leader can handle those. It removes
+    /// the note of a forwarded command that it may not append.
     pub(crate) fn note_writer(&self) -> Option<NoteWriter> {
-        let may_write = self.system.in_use().includes(NOTES)
-            || self.capabilities.have_all_confirmed(NOTES, self.me, self.raft.configuration());
-        bug!(NoteNamesLeader => if let Some(leader) = self.raft.leader().filter(|_| may_write) {
-            return Some(NoteWriter::new(leader.node.0, self.env.clock.wall_time()));
+        let leader = self.raft.leader()?;
+        let may_write = if leader == self.me {
+            self.may_append_notes()
+        } else {
+            self.capabilities.of_peer(leader.node).is_some_and(|build| build.includes(NOTES))
+        };
+
+        let wall_time = || self.env.clock.wall_time();
+        bug!(NoteNamesLeader => if may_write {
+            return Some(NoteWriter::new(leader.node.0, wall_time()));
         });
-        may_write.then(|| NoteWriter::new(self.me.node.0, self.env.clock.wall_time()))
+        may_write.then(|| NoteWriter::new(self.me.node.0, wall_time()))
     }
 
     /// Returns the newest configuration in the log, committed or not, with its log index.

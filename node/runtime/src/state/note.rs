@@ -58,7 +58,7 @@ fn is_plausible(wall_time: &Duration) -> bool {
 
 /// Advances past the note at the start of a command entry, without reading it. Returns whether
 /// there was one, or `None` if it is truncated.
-pub(super) fn skip(data: &mut Bytes) -> Option<bool> {
+pub(crate) fn skip(data: &mut Bytes) -> Option<bool> {
     let Some(&[VERSION, length]) = data.first_chunk() else { return Some(false) };
     let bytes = HEADER_BYTES + usize::from(length);
     (bytes <= data.len()).then(|| data.advance(bytes)).map(|()| true)

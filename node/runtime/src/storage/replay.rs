@@ -242,13 +242,20 @@ impl<S: StateMachine> Replay<S> {
         file.write(writer, |writer| data.write(writer))
     }
 
-    /// Like [`Node::rotate_backups`](crate::Node::rotate_backups), for this state.
+    /// Like [`Node::rotate_backups`](crate::Node::rotate_backups), for this state. The
+    /// sizes are those of the member's [`DiskSpace`](crate::health::disk_space::DiskSpace).
     #[doc(hidden)]
-    pub fn rotate_backups(&self, directory: &Path) -> Result<Rotated, Error> {
+    pub fn rotate_backups(
+        &self,
+        directory: &Path,
+        state_bytes: u64,
+        used_bytes: u64,
+    ) -> Result<Rotated, Error> {
         let disk = rotation::open(directory)?;
         let changed = self.replica.last_change().max(self.meta.configuration_index);
         let prepare = || self.prepare_backup().map_err(|error| Error::Encode(error.to_string()));
-        rotation::rotate(&disk, self.source, changed, prepare)
+        let reserved_bytes = rotation::reserve_for(state_bytes, used_bytes);
+        rotation::rotate(&disk, self.source, changed, reserved_bytes, prepare)
     }
 
     fn prepare_backup(&self) -> Result<(BackupWriter, Encoded), ReplayError> {

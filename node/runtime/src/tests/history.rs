@@ -71,20 +71,32 @@ async fn notes_begin_once_all_are_upgraded_and_then_need_no_member() {
     let old = builder.open(Counter(0)).await.unwrap();
     cluster.open(1).await;
     cluster.open(2).await;
-    assert_eq!(note_of_write(&cluster, &cluster[1]).await, None);
+
+    // A follower writes a note for an upgraded leader, which alone knows all members.
+    for leader in [3, 2, 1] {
+        wait_until(async || cluster[1].transfer(Some(leader)).await.is_ok()).await;
+        for node in [&cluster[1], &cluster[2]] {
+            assert_eq!(note_of_write(&cluster, node).await, None, "member {leader} leads");
+        }
+    }
 
     // The others forget a learner's build when they restart.
     cluster[1].change_members(Change::Demote { node: 3 }, None).await.unwrap();
     old.shutdown().await;
     cluster.restart(1).await;
+    cluster.restart(2).await;
     assert_eq!(note_of_write(&cluster, &cluster[1]).await, None);
 
     cluster.open(3).await;
     wait_until(async || note_of_write(&cluster, &cluster[1]).await.is_some()).await;
 
     cluster.stop([3]).await;
-    cluster[1].snapshot().await.unwrap();
-    cluster.restart(1).await;
+    for id in [1, 2] {
+        cluster[id].read(|_| ()).await.unwrap();
+        cluster[id].snapshot().await.unwrap();
+        cluster.restart(id).await;
+    }
+    cluster[2].read(|_| ()).await.unwrap();
     assert!(note_of_write(&cluster, &cluster[1]).await.is_some());
 }
 

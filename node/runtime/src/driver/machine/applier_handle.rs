@@ -34,8 +34,9 @@ use tokio::sync::{mpsc, oneshot};
 const IN_FLIGHT_BYTES_MAX: u64 = 4 << 20;
 /// The maximum size of one batch, in bytes. A single entry may exceed this limit.
 const BATCH_BYTES_MAX: u64 = 256 << 10;
-/// The number of bytes that each entry counts in addition to its data.
-const ENTRY_OVERHEAD_BYTES: u64 = 64;
+/// The number of bytes that each entry counts in addition to its data. It covers the header and the
+/// padding of its record in the log.
+const ENTRY_OVERHEAD_BYTES: u64 = 48;
 
 /// Where the application keeps its state.
 #[derive(Clone, Copy, PartialEq, Eq)]

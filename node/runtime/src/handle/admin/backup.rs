@@ -109,13 +109,15 @@ impl Handle {
 
         // The member may have applied further changes since the copy, which lacks them.
         let changed = self.system.last_change().max(meta.configuration_index).min(meta.last.index);
+        let space = self.disk_space().unwrap_or_default();
+        let reserved_bytes = rotation::reserve_for(space.state_bytes, space.used_bytes);
 
         let backups = Arc::clone(&self.backups);
         let machine = self.machine_in_backups(TYPED_VERSION);
         run_blocking(move || {
             let _reservation = reservation;
             let BackupState { cluster, member, .. } = &*backups;
-            rotation::rotate(&*open()?, *member, changed, || {
+            rotation::rotate(&*open()?, *member, changed, reserved_bytes, || {
                 let data =
                     encode(BUFFERED_BYTES_MAX, &control).map_err(|error| encode_error(&error))?;
                 Ok((BackupWriter::new(cluster, machine.as_ref(), *member, &meta, data.len()), data))

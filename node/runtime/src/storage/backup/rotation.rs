@@ -20,11 +20,11 @@ use std::io::{self, BufWriter, Write};
 use std::path::Path;
 
 const KEPT_MAX: usize = 7;
-/// The space that stays free, in copies of the backup. The member may share the disk, and needs
-/// about as much for its snapshots and the log between them.
-const RESERVED_COPIES: u64 = 5;
-/// The space that stays free in addition, for the log of a small state.
-const RESERVED_BYTES: u64 = 32 << 20;
+/// The space that a member keeps, in copies of its state. It needs up to 7.3 of them to accept
+/// writes (see `DiskSpace`), and the rest lets the state grow by a third.
+const RESERVED_COPIES: u64 = 10;
+/// The space that always stays free, for the log of a small state.
+const RESERVED_BYTES_MIN: u64 = 32 << 20;
 /// A backup is synced in steps of this size, because one large sync would stall the member's log.
 const STEP_BYTES: usize = 2 << 20;
 /// Another file's number below this is continued, so that the newest backup sorts last.
@@ -51,17 +51,29 @@ pub(crate) fn open(directory: &Path) -> Result<RealDisk, Error> {
             holm_wal::Error::Locked { .. } => {
                 format!("a member or another rotation is using {}", directory.display())
             }
+            holm_wal::Error::Io { source, .. }
+                if source.kind() == io::ErrorKind::PermissionDenied =>
+            {
+                format!("{source}; give {} and its files to this user", directory.display())
+            }
             error => error.to_string(),
         })
     })
 }
 
+/// Returns the space that must stay free for a member with a state of `state_bytes`, whose files
+/// already take `used_bytes`. No call tells reliably whether two directories share their space.
+pub(crate) fn reserve_for(state_bytes: u64, used_bytes: u64) -> u64 {
+    state_bytes.saturating_mul(RESERVED_COPIES).saturating_sub(used_bytes).max(RESERVED_BYTES_MIN)
+}
+
 /// Adds the backup that `prepare` returns, unless the newest one already has the change at the
-/// index `changed`. Then removes the surplus. This function blocks.
+/// index `changed`. Then removes the surplus. Leaves `reserved_bytes` free. This function blocks.
 pub(crate) fn rotate(
     disk: &dyn Disk,
     member: MemberId,
     changed: Index,
+    reserved_bytes: u64,
     prepare: impl FnOnce() -> Result<(BackupWriter, Encoded), Error>,
 ) -> Result<Rotated, Error> {
     let to_error = |error: io::Error| Error::Write(error.to_string());
@@ -74,7 +86,8 @@ pub(crate) fn rotate(
     let mut needed_bytes = 0;
     if is_new {
         let (file, data) = prepare()?;
-        needed_bytes = space_for(file.len());
+        needed_bytes = reserved_bytes.saturating_add(file.len());
+        check_space(disk, file.len(), needed_bytes)?;
         rotation.add(changed, file, data).map_err(to_error)?;
     }
 
@@ -83,9 +96,16 @@ pub(crate) fn rotate(
     Ok(Rotated { file_name, is_new, kept: rotation.backups.len(), removed })
 }
 
-/// Returns the free space that is needed to write a backup of this size.
-const fn space_for(backup_bytes: u64) -> u64 {
-    backup_bytes.saturating_mul(1 + RESERVED_COPIES).saturating_add(RESERVED_BYTES)
+fn check_space(disk: &dyn Disk, backup_bytes: u64, needed_bytes: u64) -> Result<(), Error> {
+    let Some(free_bytes) = disk.free_bytes().filter(|free| *free < needed_bytes) else {
+        return Ok(());
+    };
+
+    let [size, needed, free] = [backup_bytes, needed_bytes, free_bytes].map(ByteSize);
+    Err(Error::Write(format!(
+        "a backup of {size} needs {needed} of free space, so that the member keeps enough, but \
+         there are {free}; delete older backups or other files, or choose a larger disk"
+    )))
 }
 
 struct Rotation<'a> {
@@ -127,15 +147,6 @@ impl<'a> Rotation<'a> {
 
     /// Writes and verifies a backup under a temporary name, and then renames it.
     fn add(&mut self, changed: Index, file: BackupWriter, data: Encoded) -> io::Result<()> {
-        let needed_bytes = space_for(file.len());
-        if let Some(free_bytes) = self.disk.free_bytes().filter(|free| *free < needed_bytes) {
-            let [size, needed, free] = [file.len(), needed_bytes, free_bytes].map(ByteSize);
-            return Err(io::Error::other(format!(
-                "a backup of {size} needs {needed} of free space, so that a member keeps enough, \
-                 but there are {free}; free some space, or choose a directory on another disk"
-            )));
-        }
-
         let unfinished = name::unfinished(self.member);
         let name = Name { number: self.next_number, changed };
         let result = write(self.disk, &unfinished, file, data)
@@ -148,25 +159,42 @@ impl<'a> Rotation<'a> {
         Ok(())
     }
 
-    /// Removes the oldest backups while there are too many, or while less than `needed_bytes` is
-    /// free for the next one. Keeps the newest. Returns the number of removed files.
+    /// Removes the backups that the newest one replaces, and returns their number. `needed_bytes`
+    /// is the free space that the next rotation will probably need.
     fn remove_surplus(&mut self, needed_bytes: u64) -> io::Result<usize> {
         // Even an existing backup may come from a rotation that has ended before this sync.
         self.disk.sync_directory()?;
-
-        // Some file systems count the space of a removed file only later.
-        let mut free_bytes = self.disk.free_bytes().unwrap_or(u64::MAX);
         let count = self.backups.len();
-        while self.backups.len() > KEPT_MAX || (self.backups.len() > 1 && free_bytes < needed_bytes)
+
+        // Only a corrupt backup has a successor with the same content.
+        if let [.., previous, newest] = self.backups[..]
+            && previous.changed == newest.changed
         {
-            let oldest = self.backups.remove(0).format(self.member);
-            let bytes = self.disk.open(&oldest).map_or(0, |file| file.len());
-            self.disk.remove(&oldest)?;
-            free_bytes = free_bytes.saturating_add(bytes);
+            self.remove(count - 2)?;
+        }
+        while self.backups.len() > KEPT_MAX {
+            self.remove(0)?;
+        }
+
+        // A disk that is too small for seven still rotates, but never loses more than it gains.
+        if self.backups.len() == count && count > 1 && self.oldest_frees(needed_bytes) {
+            self.remove(0)?;
         }
 
         self.disk.sync_directory()?;
         Ok(count - self.backups.len())
+    }
+
+    /// Whether `needed_bytes` are free only without the oldest backup.
+    fn oldest_frees(&self, needed_bytes: u64) -> bool {
+        let missing_bytes =
+            self.disk.free_bytes().map_or(0, |free| needed_bytes.saturating_sub(free));
+        let oldest = || self.disk.open(&self.backups[0].format(self.member));
+        missing_bytes > 0 && oldest().is_ok_and(|file| file.len() >= missing_bytes)
+    }
+
+    fn remove(&mut self, position: usize) -> io::Result<()> {
+        self.disk.remove(&self.backups.remove(position).format(self.member))
     }
 }
 

@@ -18,7 +18,8 @@ pub enum ReplayError {
     State(String),
     /// The index is no longer in the log, or is not known to be committed.
     #[error(
-        "index {index} is {}; choose an index from {first} to {last}, or try another member",
+        "index {index} is {}; choose an index from {first} to {last}, or try another member or \
+         a backup",
         if index < first { "too old" } else { "not known to be committed" }
     )]
     #[non_exhaustive]

@@ -21,6 +21,7 @@ const READ_BYTES_MAX: u64 = 256 << 10;
 ///
 /// Invariant: the log continues each of `snapshots` up to `last`.
 pub struct RetainedLog {
+    disk: Arc<dyn Disk>,
     wal: ReadOnlyWal,
     /// The snapshots from which a replay can start, oldest first.
     pub(super) snapshots: Vec<Snapshot>,
@@ -99,7 +100,8 @@ impl RetainedLog {
 
         let cluster = hashed_name(wal.identity().cluster);
         let warnings = describe_doubts(&corrupt_files, files.alarm);
-        Ok(Self { wal, snapshots, is_whole, files, cluster, warnings, first, last })
+        let disk = Arc::clone(disk);
+        Ok(Self { disk, wal, snapshots, is_whole, files, cluster, warnings, first, last })
     }
 
     /// Gives backups the name of the cluster instead of its hash. Fails if the log is another's.
@@ -116,6 +118,11 @@ impl RetainedLog {
     /// The reasons why another member's history may be longer, or different.
     pub fn warnings(&self) -> &[String] {
         &self.warnings
+    }
+
+    /// Returns the size of the directory's files, or 0 if they can't be listed.
+    pub fn used_bytes(&self) -> u64 {
+        self.disk.used_bytes().unwrap_or(0)
     }
 
     /// The member that owns the directory.

@@ -1,4 +1,5 @@
 use super::*;
+use crate::health::disk_space::DiskSpace;
 use crate::storage::backup::Backup;
 use crate::storage::backup::tests::backup;
 use bytes::Bytes;
@@ -14,10 +15,19 @@ fn new_disk() -> SimDisk {
 }
 
 fn rotate_as(member: MemberId, disk: &dyn Disk, changed: u64) -> Result<Rotated, Error> {
-    rotate(disk, member, Index(changed), || {
+    rotate_data(member, disk, changed, DATA_BYTES)
+}
+
+fn rotate_data(
+    member: MemberId,
+    disk: &dyn Disk,
+    changed: u64,
+    bytes: usize,
+) -> Result<Rotated, Error> {
+    rotate(disk, member, Index(changed), RESERVED_BYTES_MIN, || {
         let meta = backup().header().meta().clone();
-        let file = BackupWriter::new("harbour", None, member, &meta, DATA_BYTES as u64);
-        Ok((file, Encoded::InMemory(Bytes::from(vec![1; DATA_BYTES]))))
+        let file = BackupWriter::new("harbour", None, member, &meta, bytes as u64);
+        Ok((file, Encoded::InMemory(Bytes::from(vec![1; bytes]))))
     })
 }
 
@@ -60,9 +70,10 @@ fn last_seven_that_differ_are_kept() {
 
 #[test]
 fn corrupt_newest_backup_is_replaced() {
-    let disk = new_disk();
-    disk.flip(&rotate_at(&disk, 1).unwrap().file_name, 500, 1);
-    assert!(rotate_at(&disk, 1).unwrap().is_new);
+    let disk = filled_disk(6);
+    disk.flip(&rotate_at(&disk, 7).unwrap().file_name, 500, 1);
+    assert!(rotate_at(&disk, 7).unwrap().is_new);
+    assert_eq!(changes(&disk), Vec::from_iter(1..=7));
 }
 
 #[test]
@@ -97,15 +108,35 @@ fn data_directory_is_refused() {
 fn reserve_stays_free_and_fewer_backups_are_kept() {
     let bytes = filled_disk(1).attach().used_bytes().unwrap();
     let disk = new_disk();
-    disk.set_size(space_for(bytes) + 3 * bytes);
+    disk.set_size(RESERVED_BYTES_MIN + 4 * bytes);
     (1..=9).for_each(|changed| assert!(rotate_at(&disk, changed).unwrap().is_new));
     assert_eq!(changes(&disk), [7, 8, 9]);
 
     // Another program takes space, which must cost no backup.
     disk.attach().create("other", 1).unwrap();
-    assert!(rotate_at(&disk, 10).unwrap_err().to_string().contains("free some space"));
+    assert!(rotate_at(&disk, 10).unwrap_err().to_string().contains("delete older backups"));
     assert!(!rotate_at(&disk, 9).unwrap().is_new);
     assert_eq!(changes(&disk), [7, 8, 9]);
+}
+
+#[test]
+fn reserve_lets_the_state_grow_without_a_warning() {
+    for state_bytes in [1 << 10, 3 << 20, 43 << 20, 2 << 30] {
+        for used_bytes in [0, state_bytes, 20 * state_bytes] {
+            let free_bytes = reserve_for(state_bytes, used_bytes);
+            let space = DiskSpace { free_bytes, used_bytes, state_bytes, state_bytes_max: 0 };
+            let space = space.with_limit(1 << 30, 1 << 30);
+            assert!(!space.is_low() && space.state_bytes_max / 4 >= state_bytes / 3, "{space:?}");
+        }
+    }
+}
+
+#[test]
+fn large_backup_does_not_displace_small_ones() {
+    let disk = filled_disk(3);
+    let bytes = 20 * DATA_BYTES;
+    disk.set_size(RESERVED_BYTES_MIN + (bytes + 4 * DATA_BYTES) as u64);
+    assert_eq!(rotate_data(MEMBER, &*disk.attach(), 4, bytes).unwrap().removed, 0);
 }
 
 #[test]
