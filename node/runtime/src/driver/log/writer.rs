@@ -231,7 +231,11 @@ impl LogWriter {
         let failure = |error| Stop::Disk(format!("creating a segment file failed: {error}"));
         self.space.on_reserved(result).map_err(failure)?;
 
-        cx.raft.step(Input::Writable);
+        // While syncs fail, the core must notice a stall, or it would promise votes that it can't
+        // store. The first sync that succeeds asks for the write instead.
+        if !self.wal.is_disk_full() {
+            cx.raft.step(Input::Writable);
+        }
         self.check()
     }
 

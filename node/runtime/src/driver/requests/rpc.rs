@@ -156,8 +156,9 @@ impl Rpc {
     /// Encodes and sends a call, and returns its number. Fails if the call is too large, too many
     /// calls are in flight, or the peer is unreachable.
     fn send_call(&mut self, cx: &Context, to: NodeId, call: Call) -> Result<u64, CallError> {
-        // Membership requests are exempt from the limit, so that other calls cannot starve them.
-        let is_bounded = !matches!(call, Call::Leader(_));
+        // Other calls must not starve membership requests, nor the maintenance call that detects a
+        // lost one.
+        let is_bounded = !matches!(call, Call::Leader(_) | Call::Maintenance(_));
         let is_urgent = matches!(call, Call::Leader(_) | Call::Status);
 
         self.last_number += 1;
