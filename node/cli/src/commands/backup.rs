@@ -55,8 +55,8 @@ commit index, so its history ends at its newest snapshot until a later release h
 
 --rotate reads a member's files in the same way, so it needs no token, quorum or network. It writes
 a backup only after a write, and only if that leaves the member ten times the store's size, and
-32 MiB free. Once that backup is verified, it removes all but the last seven, or the oldest if that
-makes room for the next. It removes only files that it has written for this data directory. With the
+32 MiB free. Once that backup is verified, it removes all but the last seven, or the oldest if only
+then the next would fit. It removes only files that it has written for this data directory. With the
 --config of a witness or a member in memory, it does nothing.";
 pub(super) const RESTORE_EXAMPLES: &str = "\
 Examples:
@@ -203,7 +203,8 @@ fn rotate(args: &BackupArgs) -> Result<(), Failure> {
 
     let progress = Spinner::indefinite("replaying the log");
     let log = retained::open(args.config.as_deref(), args.data_dir.as_deref())?;
-    let (last, used_bytes) = (*log.range().end(), log.used_bytes());
+    let last = *log.range().end();
+    let used_bytes = log.used_bytes();
     let replay = Replay::rewind(log, Store::default(), last)?;
     let result = replay.rotate_backups(&args.file, replay.state().bytes(), used_bytes);
     drop(progress);

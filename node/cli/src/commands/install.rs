@@ -42,7 +42,7 @@ The command copies a stopped member's directory, as `holm init` and `holm join` 
   * The regular files in `data` go to /var/lib/holm/node1, which becomes the data_dir.
   * The mark of a new cluster moves from `mark` to the data_dir. The command never creates one.
   * holm-backup@node1.timer is enabled. It starts with the member, and saves a daily backup to
-    /var/lib/holm-backups/node1. `systemctl mask --now` turns it off for good.
+    /var/lib/holm-backups/node1. `systemctl mask --now` turns it off permanently.
   * What an absolute path names stays where it is, and keeps its owner. Allow such a data_dir with
     ReadWritePaths= in `systemctl edit holm@node1`.
 

@@ -254,6 +254,18 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
+    async fn unanswered_calls_do_not_starve_maintenance() {
+        let cluster = Cluster::<Store>::start(2).await;
+        let mut incoming = cluster[2].serve_calls().await;
+        let mut callers = tokio::task::JoinSet::new();
+        for node in std::iter::repeat_n(cluster[1].clone(), OUTGOING_CALLS_MAX) {
+            callers.spawn(async move { node.call(2, Bytes::new(), Duration::from_secs(60)).await });
+            incoming.recv().await.unwrap();
+        }
+        assert_eq!(cluster[1].handle.snapshot_on(2).await.err(), None);
+    }
+
+    #[tokio::test(start_paused = true)]
     async fn callee_learns_of_abandoned_call() {
         let cluster = Cluster::<Store>::start(2).await;
         let mut incoming = cluster[2].serve_calls().await;

@@ -145,7 +145,8 @@ pub fn replay<S: StateMachine>(
         replay.apply(&entry, |replica, encoded, reply| {
             // `apply` has consumed the command, which need not be `Clone`.
             if let Ok(command) = replica.decode_command(encoded, index) {
-                let (note, state) = (note.as_ref(), &replica.state);
+                let note = note.as_ref();
+                let state = &replica.state;
                 flow = visit(ReplayStep { index, offset, time, note, command, reply, state });
             }
             offset += 1;

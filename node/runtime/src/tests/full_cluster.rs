@@ -3,6 +3,7 @@
 use crate::health::diagnosis::{ProblemCode, Verdict};
 use crate::store::{Command, Store};
 use crate::testing::{Cluster, wait_for_status};
+use holm_wal::Faults;
 use std::time::Duration;
 use tokio::time::sleep;
 
@@ -100,4 +101,21 @@ async fn member_without_leader_notices_space_for_snapshot() {
 
     cluster.disk(full).set_capacity(1 << 30);
     wait_for_status(&node, |status| status.disk.state == crate::DiskState::Ok).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn member_whose_syncs_fail_causes_few_elections() {
+    let cluster = start().await;
+    let [leader, healthy, full] = cluster.leader_and_followers().await;
+    cluster.disk(full).set_capacity(0);
+    while cluster[full].status_now().disk.state != crate::DiskState::Full {
+        let _ = cluster[leader].propose(Command::Add { name: "sum".into(), by: 1 }).await.unwrap();
+    }
+
+    cluster.disk(full).set_faults(Faults { full_syncs: 1_000_000, ..Faults::default() });
+    let term = cluster[healthy].status_now().term;
+    cluster.kill(leader);
+    sleep(PERIOD).await;
+    let elections = cluster[healthy].status_now().term - term;
+    assert!(elections <= 3, "{elections}");
 }

@@ -14,7 +14,7 @@ use crate::node_sim::context::findings::ensure;
 use crate::node_sim::context::{RunState, cluster};
 use holm_raft_core::probe::Probe;
 use holm_raft_core::{Body, Entry, EntryKind, Index, Message};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Arguments;
 
 const DECODABLE: &str = "a member gets only what its build has";
@@ -27,6 +27,8 @@ struct Features {
     /// For each member, the index that each peer had applied when the member started. A peer that
     /// has restarted since is missing.
     applied_at_start: BTreeMap<u64, BTreeMap<u64, u64>>,
+    /// For each member, the peers that have sent it data since its start.
+    senders: BTreeMap<u64, BTreeSet<u64>>,
     /// Each committed entry that raises the version, and that version.
     first_uses: Vec<(Index, u32)>,
 }
@@ -42,6 +44,7 @@ pub(crate) fn record_start(member: u64) {
             peers.remove(&member);
         }
         features.applied_at_start.insert(member, cluster::applied_indexes());
+        features.senders.remove(&member);
     });
 }
 
@@ -75,8 +78,18 @@ pub(crate) fn observe(probe: Probe<'_>) {
         Probe::Output(_, output) if let Some(persist) = &output.persist => {
             persist.entries.iter().map(needed_by_entry).for_each(record_proposed);
         }
-        Probe::Received(message) => check_received(message),
+        Probe::Sent(Message { from, to, body, .. }) if has_data(body) => {
+            Features::with(|it| it.senders.entry(to.node.0).or_default().insert(from.node.0));
+        }
+        Probe::Received(message) if has_data(&message.body) => check_received(message),
         _ => {}
+    }
+}
+
+fn has_data(body: &Body) -> bool {
+    match body {
+        Body::Append { entries, .. } => !entries.is_empty(),
+        body => matches!(body, Body::Snapshot(_) | Body::Propose { .. }),
     }
 }
 
@@ -98,7 +111,7 @@ fn check_received(message: &Message) {
     let from = message.from.node.0;
     let member = message.to.node.0;
     match &message.body {
-        Body::Append { entries, .. } if !entries.is_empty() => {
+        Body::Append { entries, .. } => {
             for entry in entries {
                 let action = format_args!("receives entry {}", entry.id.index);
                 check_data(from, member, needed_by_entry(entry), action);
@@ -109,8 +122,12 @@ fn check_received(message: &Message) {
             let action = format_args!("receives the snapshot at {index}");
             check_data(from, member, required_at(index), action);
         }
-        Body::Propose { .. } => {}
-        _ => return,
+        _ => {}
+    }
+
+    // Without encryption, a relay may deliver what was sent to the member's previous process.
+    if !Features::with(|it| it.senders.get(&member).is_some_and(|all| all.contains(&from))) {
+        return;
     }
 
     // A witness gets no commands, so it need not confirm its release first.

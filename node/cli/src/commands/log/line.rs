@@ -124,7 +124,8 @@ impl<'a> Line<'a> {
         }
 
         let width = index_width(last);
-        let (date, by) = (self.date_cell(), self.by_cell());
+        let date = self.date_cell();
+        let by = self.by_cell();
         let action = self.action.replace('_', " ");
         write!(text, "{:>width$}  {date:DATE_WIDTH$}  {by:BY_WIDTH$}  {action}", self.index)
             .expect("text can grow");
