@@ -59,10 +59,12 @@ impl PromiseRecord {
         disk.sync_directory().map_err(storage_error)?;
         if self.files.contains(&promise) {
             raft.step(Input::MetadataSaved);
+        }
 
-            for shorter in self.files.extract_if(.., |millis| *millis < promise) {
-                remove_outdated(disk, shorter);
-            }
+        // Only the longest counts now, and the current one later.
+        let longest = self.longest_millis();
+        for shorter in self.files.extract_if(.., |millis| *millis < longest && *millis != promise) {
+            remove_outdated(disk, shorter);
         }
         Ok(())
     }
@@ -162,9 +164,13 @@ mod tests {
     fn full_disk_keeps_previous_promise() {
         let device = device();
         run(&device, 100, 0);
+        device.attach().create(&file_name(200), FILE_BYTES).unwrap();
+        device.attach().sync_directory().unwrap();
+
         device.set_capacity(0);
         for election_ticks in [500, 50, 500] {
             assert_eq!(run(&device, election_ticks, 1_000), 100);
+            assert_eq!(device.attach().list().unwrap().len(), 1);
         }
     }
 }
