@@ -97,7 +97,7 @@ impl Handle {
         self.rotate_backups_on(move || Ok(Arc::new(rotation::open(&directory)?))).await
     }
 
-    /// Like [`rotate_backups`](Self::rotate_backups), on the disk that `open` returns.
+    /// Like [`rotate_backups`](crate::Node::rotate_backups), on the disk that `open` returns.
     pub async fn rotate_backups_on(
         &self,
         open: impl FnOnce() -> Result<Arc<dyn Disk>, Error> + Send + 'static,
