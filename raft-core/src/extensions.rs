@@ -17,6 +17,8 @@
 //! | [`timeouts`]: slow links | `effective_ticks`, `timeout_with` | the election timeout |
 //! | | `draw_election_timeout` | one to two election timeouts |
 //! | | `expects_leader`, `is_transmitting_with`, `yield_to_rival` | no effect |
+//! | [`quiet`]: idle clusters | `is_quiet_follower`, `is_quiet_voter`, `is_idle` | false |
+//! | | `mark_heartbeat`, `quiet_interval` | the usual heartbeats |
 //! | [`disks`]: slow disks | `awaits_votes_on_disks`, `disk_allowance_ticks` | no wait |
 //! | | `has_disk_failed`, `is_disk_stalled`, `is_vote_overdue` | false |
 //! | [`handover`]: a leader without progress | `tick_handover`, `is_pausing` | the leader stays |
@@ -33,6 +35,7 @@ mod handover;
 mod peers;
 mod priority;
 mod promise;
+mod quiet;
 mod repair;
 mod timeouts;
 mod witness;
@@ -48,6 +51,7 @@ pub(crate) use handover::{Backoff, Watchdog};
 pub(crate) use peers::Peers;
 pub(crate) use priority::{Eligibility, Preference};
 pub(crate) use promise::{Promise, Promises};
+pub(crate) use quiet::{Agreement, Idleness, Quiet};
 pub(crate) use repair::Repair;
 pub(crate) use timeouts::Timeouts;
 pub(crate) use witness::{Witness, WritePacing};
@@ -62,6 +66,7 @@ impl Raft {
 
         // The effective timeout comes first, because the others measure time by it.
         self.tick_timeouts();
+        self.tick_quiet();
         self.tick_disk();
         self.tick_backoff();
         self.tick_priority();
@@ -75,8 +80,9 @@ impl Raft {
         let own = core.promise_deadline().min(self.timeouts_deadline());
         let own = own.min(core.stall_deadline()).min(core.exchange.deadline());
 
-        let Role::Leader(leader) = &self.role else { return own };
+        let Role::Leader(leader) = &self.role else { return own.min(self.quiet_deadline()) };
         own.min(core.handover_deadline(leader))
+            .min(core.agreements_deadline(leader))
             .min(core.priority_deadline(leader))
             .min(core.witness_deadline(leader))
     }

@@ -202,7 +202,7 @@ impl Core {
     /// Returns the time without progress after which a disk or a commit counts as stalled.
     pub(super) fn stall_limit_ticks(&self) -> u32 {
         let configured = u64::from(self.config.stalled_write_ticks);
-        let scaled = configured * u64::from(self.timeouts.measured_ticks())
+        let scaled = configured * u64::from(self.timeouts.effective_ticks())
             / u64::from(self.config.election_ticks);
 
         // Expired samples count here, or each rare write to a slow disk would be a stall.

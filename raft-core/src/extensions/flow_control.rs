@@ -38,7 +38,7 @@ const FULL_DISK_ROUNDS: u64 = 32;
 /// A leader's timers for one follower. They run only if the leader adapts to its links.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct FlowControl {
-    /// Ticks since the last heartbeat to the follower, or `None` before the first one.
+    /// Ticks since the last heartbeat to the follower, or `None` if the next one is due.
     heartbeat_age_ticks: Option<u32>,
     /// The leader's last index at the start of the current catch-up round (thesis §4.2.1).
     catch_up_target: Index,
@@ -61,6 +61,10 @@ impl FlowControl {
 
     pub(crate) const fn keeps_up(&self) -> bool {
         self.keeps_up
+    }
+
+    pub(crate) const fn make_heartbeat_due(&mut self) {
+        self.heartbeat_age_ticks = None;
     }
 }
 
@@ -170,21 +174,31 @@ impl Core {
 
     /// Returns the interval between heartbeat rounds in ticks: the shortest that a follower needs.
     pub(crate) fn round_interval(&self, leader: &Leader) -> u32 {
-        let own = self.config.heartbeat_for(self.timeouts.effective_ticks());
+        let own = self.heartbeat_ticks();
         if !self.timeouts.is_adaptive() {
             return own;
         }
 
-        leader
-            .followers
-            .values()
-            .map(|progress| self.heartbeat_interval(progress))
-            .fold(own, u32::min)
+        leader.followers.values().map(|progress| self.awake_interval(progress)).fold(own, u32::min)
     }
 
-    /// Returns a follower's heartbeat interval in ticks. A follower without an announcement may run
-    /// an older version, whose timeout is fixed.
+    /// Returns a follower's heartbeat interval in ticks.
     fn heartbeat_interval(&self, progress: &Progress) -> u32 {
+        self.quiet_interval(progress).unwrap_or_else(|| self.awake_interval(progress))
+    }
+
+    /// Returns the least number of ticks until any follower's heartbeat is due.
+    pub(crate) fn ticks_until_heartbeat(&self, leader: &Leader, round_interval: u32) -> u32 {
+        let ticks_until_due = |progress: &Progress| {
+            let Some(age) = progress.flow_control.heartbeat_age_ticks else { return 0 };
+            self.heartbeat_interval(progress).saturating_sub(age.saturating_add(round_interval))
+        };
+        leader.followers.values().map(ticks_until_due).min().unwrap_or(NO_DEADLINE)
+    }
+
+    /// Returns the heartbeat interval of a follower that is not quiet, in ticks. A follower without
+    /// an announcement may run an older version, whose timeout is fixed.
+    pub(super) fn awake_interval(&self, progress: &Progress) -> u32 {
         let config = &self.config;
         let node = progress.member.node;
         let Some(announcement) = self.peers.announcement(node) else {
@@ -195,7 +209,7 @@ impl Core {
         let requested = u32::try_from(announcement.heartbeat_millis / config.tick_millis);
         let needed = if self.configuration().is_voter(progress.member) {
             // Check-quorum needs the voter's responses.
-            config.heartbeat_for(self.timeouts.effective_ticks())
+            self.heartbeat_ticks()
         } else if progress.matched < self.log.last().index {
             // The responses reveal lost appends.
             config.heartbeat_for(self.timeout_with(node))

@@ -237,7 +237,7 @@ impl Core {
         let node = progress.member.node;
         let late_ticks = transit_ticks.saturating_sub(self.config.ticks(TRANSIT_MARGIN_MILLIS));
 
-        self.responsive_link(node).is_some_and(|link| link.is_sending || link.is_receiving)
+        self.responsive_link(progress).is_some_and(|link| link.is_sending || link.is_receiving)
             && self.can_store(node)
             && late_ticks <= self.transmission_ticks(progress)
     }
@@ -419,7 +419,7 @@ impl Core {
 
         // A driver may not measure silence, so a recent response counts too.
         let has_responded = progress.active && self.peers.is_connected(node);
-        if self.peers.has_links() && self.responsive_link(node).is_none() && !has_responded {
+        if self.peers.has_links() && self.responsive_link(progress).is_none() && !has_responded {
             return NEVER;
         }
 

@@ -51,6 +51,9 @@ pub struct Announcement {
     pub effective_timeout_millis: u64,
     /// The longest heartbeat interval that suits the effective timeout, in milliseconds.
     pub heartbeat_millis: u64,
+    /// The member's [idle interval](crate::Input::SetIdleHeartbeat) in milliseconds, unless it is
+    /// never quiet.
+    pub idle_heartbeat_millis: Option<u64>,
     /// The member's [priority](crate::Input::SetPriority).
     pub priority: u8,
     /// Whether the member is healthy and connected to a quorum.
@@ -140,6 +143,7 @@ impl Raft {
             base_timeout_millis: millis(core.config.election_ticks),
             effective_timeout_millis: millis(core.timeouts.effective_ticks()),
             heartbeat_millis: millis(self.requested_heartbeat_ticks()),
+            idle_heartbeat_millis: core.idle_ticks().map(millis),
             priority: core.preference.priority(),
             can_lead: core.can_lead(),
             chosen_leader: core.preference.chosen_leader(),

@@ -168,7 +168,7 @@ impl Raft {
 
         // Prefer measurements: each quorum check resets `active`, which favours the nearest voter.
         let is_responsive = if core.peers.has_links() {
-            core.responsive_link(node).is_some()
+            core.responsive_link(progress).is_some()
         } else {
             progress.active
         };

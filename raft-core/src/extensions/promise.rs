@@ -134,7 +134,7 @@ impl Core {
 
     /// Builds the response to a heartbeat, with a promise if the leader has requested one.
     pub(crate) const fn heartbeat_ack(&self, mut round: Round) -> Body {
-        if matches!(round.promise, PromiseStatus::Requested) {
+        if matches!(round.promise, PromiseStatus::Requested | PromiseStatus::RequestedQuietly) {
             round.promise = PromiseStatus::Given { millis: self.promise.millis };
         }
         Body::HeartbeatAck { round: round.encode() }

@@ -11,6 +11,7 @@ mod tests;
 use crate::extensions::peers::PeerLink;
 use crate::mutation::bug;
 use crate::protocol::deadline::{NEXT_TICK, NO_DEADLINE};
+use crate::protocol::progress::Progress;
 use crate::protocol::quorum;
 use crate::protocol::raft::{Core, Raft, Role};
 use crate::vocabulary::{Config, EntryId, MemberRole, NodeId, Switch, Term};
@@ -24,24 +25,16 @@ const TIMEOUT_MILLIS_MAX: u64 = 10_000;
 /// Once per interval, a timeout that is longer than necessary loses this fraction of its excess.
 const DECAY_INTERVAL_MILLIS: u64 = 1_000;
 const DECAY_DIVISOR: u32 = 8;
-/// The shortest timeout of a learner that is connected to its leader. A failover does not wait for
-/// learners, so they need few heartbeats.
-const LEARNER_TIMEOUT_MILLIS: u64 = 3_000;
-/// The number of heartbeats per timeout that such a learner requests at most.
-const LEARNER_HEARTBEATS: u32 = 5;
 
-/// The state from which the effective timeout is derived. Durations are in ticks. Invariant:
-/// `election_ticks ≤ measured_ticks ≤ effective_ticks`.
+/// The state from which the effective timeout is derived. Durations are in ticks.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Timeouts {
     adaptation: Switch,
     /// The timeout that the round-trip times and failed elections require.
-    measured_ticks: u32,
-    /// The timeout in effect: `measured_ticks`, or the longer timeout of a learner.
     effective_ticks: u32,
     /// The lower bound that failed elections have set, until a leader is known.
     backoff_ticks: u32,
-    /// Ticks since `measured_ticks` last changed or was necessary.
+    /// Ticks since `effective_ticks` last changed or was necessary.
     decay_ticks: u32,
     /// The term in which this member has yielded to a rival, until a leader is known.
     yielded_term: Option<Term>,
@@ -55,7 +48,6 @@ impl Timeouts {
     pub(crate) const fn new(base_ticks: u32) -> Self {
         Self {
             adaptation: Switch::Off,
-            measured_ticks: base_ticks,
             effective_ticks: base_ticks,
             backoff_ticks: 0,
             decay_ticks: 0,
@@ -78,34 +70,27 @@ impl Timeouts {
         self.effective_ticks
     }
 
-    /// Returns the same without the longer timeout of a learner.
-    pub(super) const fn measured_ticks(&self) -> u32 {
-        self.measured_ticks
-    }
-
     /// Restores the full wait for the leader, from which a message has arrived.
     pub(crate) const fn on_leader_contact(&mut self) {
         self.shortened_ticks = 0;
     }
 
-    /// Moves the measured timeout towards `required_ticks`. It rises immediately, to prevent
-    /// needless elections, and falls slowly, because the delays may return.
-    fn approach(&mut self, required_ticks: u32, config: &Config) {
+    /// Returns the timeout after one tick on its way to `required_ticks`. It rises immediately, to
+    /// prevent needless elections, and falls slowly, because the delays may return.
+    fn approach(&mut self, required_ticks: u32, config: &Config) -> u32 {
         self.decay_ticks += 1;
-
-        if required_ticks >= self.measured_ticks {
-            self.measured_ticks = required_ticks;
-            self.decay_ticks = 0;
-        } else if self.decay_ticks >= config.ticks(DECAY_INTERVAL_MILLIS) {
-            let excess = self.measured_ticks - required_ticks;
-            self.measured_ticks -= excess.div_ceil(DECAY_DIVISOR);
-            self.decay_ticks = 0;
+        let excess = self.effective_ticks.saturating_sub(required_ticks);
+        if excess > 0 && self.decay_ticks < config.ticks(DECAY_INTERVAL_MILLIS) {
+            return self.effective_ticks;
         }
+
+        self.decay_ticks = 0;
+        required_ticks + excess - excess.div_ceil(DECAY_DIVISOR)
     }
 
     pub(crate) fn check(&self, config: &Config) {
         let longest = config.longest_timeout();
-        let ascending = [config.election_ticks, self.measured_ticks, self.effective_ticks, longest];
+        let ascending = [config.election_ticks, self.effective_ticks, longest];
         assert!(ascending.is_sorted(), "the effective timeout is within its bounds");
     }
 }
@@ -179,12 +164,10 @@ impl Raft {
         }
 
         let required_ticks = self.required_ticks();
-        let is_outdated = required_ticks > timeouts.measured_ticks
-            || self.effective_ticks_due() != timeouts.effective_ticks
-            || self.shortening_due() > 0;
+        let is_outdated = required_ticks > timeouts.effective_ticks || self.shortening_due() > 0;
         if is_outdated {
             NEXT_TICK
-        } else if required_ticks < timeouts.measured_ticks {
+        } else if required_ticks < timeouts.effective_ticks {
             config.ticks(DECAY_INTERVAL_MILLIS).saturating_sub(timeouts.decay_ticks)
         } else {
             NO_DEADLINE
@@ -200,8 +183,8 @@ impl Raft {
         }
 
         let required_ticks = self.required_ticks();
-        self.core.timeouts.approach(required_ticks, &self.core.config);
-        self.core.set_effective_timeout(self.effective_ticks_due());
+        let ticks = self.core.timeouts.approach(required_ticks, &self.core.config);
+        self.core.set_effective_timeout(ticks);
         self.postpone_election_during_transmission();
 
         let shortening_ticks = self.shortening_due();
@@ -228,14 +211,6 @@ impl Raft {
         if self.leader().is_some() { for_links } else { for_links.max(timeouts.backoff_ticks) }
     }
 
-    /// Returns the effective timeout that follows from the measured one. No failover waits for a
-    /// learner, so its longer timeout saves heartbeats at no cost.
-    fn effective_ticks_due(&self) -> u32 {
-        let Core { config, timeouts, .. } = &self.core;
-        let floor = if self.is_quiet_learner() { config.ticks(LEARNER_TIMEOUT_MILLIS) } else { 0 };
-        timeouts.measured_ticks.max(floor)
-    }
-
     /// Returns the ticks by which the wait for the leader must be shortened now. Once no path to
     /// the leader remains, the part of the timeout that allows for delayed heartbeats is halved.
     /// Voters that still reach the leader refuse the pre-vote.
@@ -245,16 +220,11 @@ impl Raft {
         let is_disconnected = leader != config.me && !peers.is_connected(leader.node);
 
         let is_due = is_disconnected && config.pre_vote.is_on() && timeouts.shortened_ticks == 0;
-        if is_due { (timeouts.measured_ticks - config.election_ticks) / 2 } else { 0 }
-    }
-
-    /// Whether this member is a permanent learner that is connected to its leader.
-    fn is_quiet_learner(&self) -> bool {
-        self.learner_link().is_some()
+        if is_due { (timeouts.effective_ticks - config.election_ticks) / 2 } else { 0 }
     }
 
     /// Returns the link to the leader, if this member is a permanent learner.
-    fn learner_link(&self) -> Option<&PeerLink> {
+    pub(super) fn learner_link(&self) -> Option<&PeerLink> {
         let core = &self.core;
         if core.configuration().role(core.config.me) != Some(MemberRole::Learner) {
             return None;
@@ -264,9 +234,8 @@ impl Raft {
 
     /// Returns the heartbeat interval in ticks that this member requests from its leader.
     pub(crate) fn requested_heartbeat_ticks(&self) -> u32 {
-        let timeout_ticks = self.core.timeouts.effective_ticks;
-        let floor = if self.is_quiet_learner() { timeout_ticks / LEARNER_HEARTBEATS } else { 0 };
-        self.core.config.heartbeat_for(timeout_ticks).max(floor)
+        let idle_ticks = self.core.idle_ticks().filter(|_| self.is_quiet_learner());
+        idle_ticks.unwrap_or_else(|| self.core.heartbeat_ticks())
     }
 
     /// Doubles the effective timeout if this candidate has timed out although it won its pre-vote,
@@ -282,7 +251,7 @@ impl Raft {
 
         let Core { config, timeouts, .. } = &mut self.core;
         if config.pre_vote.is_on() && is_too_short {
-            let doubled = timeouts.measured_ticks.saturating_mul(2);
+            let doubled = timeouts.effective_ticks.saturating_mul(2);
             timeouts.backoff_ticks = doubled.min(config.longest_timeout());
         }
     }
@@ -293,7 +262,7 @@ impl Raft {
     /// or a leader is known, because a rival that cannot win would otherwise abort every round.
     pub(crate) fn yield_to_rival(&mut self, rival: NodeId, last: EntryId) {
         let Core { config, timeouts, log, term, .. } = &self.core;
-        let is_long_link = timeouts.measured_ticks > config.election_ticks;
+        let is_long_link = timeouts.effective_ticks > config.election_ticks;
         let is_outranked = last > log.last() || rival < config.me.node;
         let may_yield = is_long_link && timeouts.yielded_term != Some(*term);
 
@@ -338,10 +307,19 @@ impl Core {
         self.peers.link(peer).filter(|_| self.timeouts.is_adaptive())
     }
 
-    /// Returns the measurements of the link to `peer`, unless it has been silent for a timeout.
-    pub(super) fn responsive_link(&self, peer: NodeId) -> Option<&PeerLink> {
+    /// Returns the heartbeat interval that suits the effective timeout.
+    pub(crate) fn heartbeat_ticks(&self) -> u32 {
+        self.config.heartbeat_for(self.timeouts.effective_ticks)
+    }
+
+    /// Returns the measurements of the link to a follower, unless it has been silent for a timeout.
+    /// A quiet follower's silence counts from its first unanswered heartbeat.
+    pub(super) fn responsive_link(&self, progress: &Progress) -> Option<&PeerLink> {
+        let peer = progress.member.node;
         let link = self.peers.link(peer)?;
-        (self.config.ticks(link.silence_millis) < self.timeout_with(peer)).then_some(link)
+        let silent_ticks =
+            self.config.ticks(link.silence_millis).min(progress.agreement.awaited_ticks());
+        (silent_ticks < self.timeout_with(peer)).then_some(link)
     }
 
     /// Returns the timeout in ticks for an exchange with `peer`, which may be farther away than the

@@ -58,7 +58,7 @@ pub(crate) struct Witness {
     uncommitted_end: Index,
     /// The latest heartbeat round that a quorum of data voters has acknowledged.
     data_round: u64,
-    /// Ticks since `data_round` last advanced.
+    /// Ticks since `data_round` last advanced, or a quorum of data voters was quiet.
     silent_ticks: u32,
 }
 
@@ -209,7 +209,7 @@ impl Core {
         let data_round = self.data_quorum_value(|node| {
             leader.followers.get(&node).map_or(leader.round, |progress| progress.round)
         });
-        let has_responded = data_round > witness.data_round;
+        let has_responded = data_round > witness.data_round || self.has_quiet_data_quorum(leader);
         witness.data_round = data_round;
         witness.silent_ticks =
             if has_responded { 0 } else { witness.silent_ticks.saturating_add(1) };
@@ -240,6 +240,7 @@ impl Core {
             Mode::Active { .. } if self.log.committed() < self.log.last().index => NEXT_TICK,
             // A return to standby sends nothing, and a quorum check precedes the next activation.
             Mode::Active { .. } => NO_DEADLINE,
+            Mode::Standby { .. } if self.has_quiet_data_quorum(leader) => NO_DEADLINE,
             Mode::Standby { stalled_ticks, .. } => {
                 bug!(WitnessActiveEarly => return NEXT_TICK);
                 let limit_ticks =
@@ -375,6 +376,11 @@ impl Core {
     /// Returns the highest index that a quorum of data voters holds durably.
     fn data_quorum_index(&self, leader: &Leader) -> Index {
         Index(self.data_quorum_value(|node| self.match_index(leader, node).0))
+    }
+
+    /// Whether the data voters that get only rare heartbeats form a quorum without the witness.
+    fn has_quiet_data_quorum(&self, leader: &Leader) -> bool {
+        leader.idleness.is_idle() && self.has_data_quorum(|node| self.is_quiet_voter(leader, node))
     }
 
     /// Whether the data voters that satisfy `predicate` form a quorum without the witness.

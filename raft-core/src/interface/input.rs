@@ -203,6 +203,16 @@ pub enum Input {
     /// least the configured timeout, and otherwise at most 10 s. It rises immediately and falls
     /// slowly. A learner counts only the round trip to its leader. Leases are not affected.
     AdaptToLinks(Switch),
+    /// Sets the interval between the heartbeats of an idle cluster. Pass this input right after the
+    /// start. It needs pre-vote, [`Input::AdaptToLinks`] and [`Input::Announcement`].
+    ///
+    /// A leader without requests sends heartbeats at the shorter of its own and the follower's
+    /// interval, and both wait for three intervals before they suspect a failure. Any request
+    /// restores the usual timing. A permanent learner always gets this interval.
+    SetIdleHeartbeat {
+        /// The interval. With 0, which is the default, this member is never quiet.
+        ticks: u32,
+    },
     /// Sets this member's priority. A leader transfers leadership to the voter that has announced
     /// the highest priority above the leader's own, once that voter has been reachable, caught up
     /// and healthy for at least 10 s. Priorities never affect a vote.

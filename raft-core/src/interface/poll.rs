@@ -74,7 +74,9 @@ impl Raft {
     /// Whether there may be work apart from the metadata and the control messages.
     fn has_protocol_output(&self) -> bool {
         let leader_has_work = match &self.role {
-            Role::Leader(leader) => leader.dirty || leader.reads.needs_round(),
+            Role::Leader(leader) => {
+                leader.dirty || leader.reads.needs_round() || leader.idleness.needs_round()
+            }
             _ => false,
         };
         leader_has_work

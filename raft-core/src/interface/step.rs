@@ -23,6 +23,15 @@ impl Raft {
             self.mark_dirty();
         }
 
+        // A quiet member may now need the usual heartbeats.
+        match input {
+            Input::Propose { .. } | Input::Read { .. } | Input::ReadByLease { .. } => {
+                self.wake_for_request();
+            }
+            Input::Connected(peer) | Input::Disconnected(peer) => self.wake_for_connection(peer),
+            _ => {}
+        }
+
         // News from a peer may release the election messages that were waiting for it.
         let advances_exchange = affects_exchange(&input);
         self.dispatch_input(input, observe);
@@ -92,6 +101,7 @@ impl Raft {
             Input::PostponePromotions(nodes) => self.core.postponed_promotions = nodes,
             Input::ForwardProposals(switch) => self.core.forwarding = switch,
             Input::AdaptToLinks(switch) => self.core.timeouts.set_adaptation(switch),
+            Input::SetIdleHeartbeat { ticks } => self.core.quiet.set_idle_ticks(ticks),
             Input::SetPriority(priority) => self.core.preference.set_priority(priority),
             Input::SetElectionTimeout { ticks } => self.core.timeout_ticks = ticks.max(1),
             Input::SetElectionSpread(ticks) => self.core.set_election_spread(ticks),

@@ -13,7 +13,8 @@
 mod tests;
 
 use crate::mutation::bug;
-use crate::protocol::raft::{Raft, Role};
+use crate::protocol::quorum;
+use crate::protocol::raft::{Core, Raft, Role};
 use crate::protocol::replication::Leader;
 
 /// The deadline of a part that may act at once.
@@ -39,6 +40,7 @@ impl Raft {
 
         let role_deadline = match &self.role {
             Role::Leader(leader) => self.leader_deadline(leader),
+            _ if self.is_quiet_follower() => NO_DEADLINE,
             _ => self.election_deadline(),
         };
         role_deadline
@@ -57,9 +59,7 @@ impl Raft {
             return timer_ticks;
         }
 
-        let missed_heartbeats = self.requested_heartbeat_ticks().saturating_mul(OVERDUE_HEARTBEATS);
-        let overdue_ticks = missed_heartbeats.min(core.timeouts.effective_ticks());
-        timer_ticks.min(overdue_ticks.saturating_sub(core.ticks_since_leader))
+        timer_ticks.min(core.overdue_ticks().saturating_sub(core.ticks_since_leader))
     }
 
     /// Returns the earliest deadline of a leader's duties.
@@ -85,6 +85,25 @@ impl Raft {
         bug!(HeartbeatDeadlineMissed => return round_ticks + 1);
 
         let check_ticks = core.timeouts.effective_ticks().saturating_sub(core.elapsed_ticks);
-        round_ticks.min(check_ticks)
+        if !leader.idleness.is_idle() {
+            return round_ticks.min(check_ticks);
+        }
+
+        // A quiet quorum passes every check.
+        let round_ticks = round_ticks.min(check_ticks);
+        let heartbeat_ticks = round_ticks.max(core.ticks_until_heartbeat(leader, round_interval));
+        let is_quiet = |node| u64::from(core.is_quiet_voter(leader, node));
+        match quorum::majority_value(core.configuration(), is_quiet) {
+            0 => heartbeat_ticks.min(check_ticks),
+            _ => heartbeat_ticks,
+        }
+    }
+}
+
+impl Core {
+    /// Returns the ticks without a message after which the leader is overdue.
+    pub(crate) fn overdue_ticks(&self) -> u32 {
+        let missed_heartbeats = self.heartbeat_ticks().saturating_mul(OVERDUE_HEARTBEATS);
+        missed_heartbeats.min(self.timeouts.effective_ticks())
     }
 }

@@ -421,7 +421,7 @@ impl Core {
         self.send_after_write(candidate, Body::Voted(Ballot::Granted));
     }
 
-    fn other_voters(&self) -> Vec<MemberId> {
+    pub(crate) fn other_voters(&self) -> Vec<MemberId> {
         let voters = self.configuration().voters().map(|member| member.id);
         voters.filter(|id| id.node != self.config.me.node).collect()
     }

@@ -4,7 +4,7 @@
 //! then *replicates* with a window of appends in flight, so `next` runs ahead of `matched`. If the
 //! entries that the follower needs are compacted, the leader sends a *snapshot* (paper §7).
 
-use crate::extensions::{Eligibility, FlowControl};
+use crate::extensions::{Agreement, Eligibility, FlowControl};
 use crate::limit::{self, Limit};
 use crate::mutation::bug;
 use crate::protocol::install_snapshot::{LogPosition, SnapshotSender};
@@ -29,10 +29,11 @@ pub(crate) struct Progress {
     /// The heartbeat round that preceded the last append. A response to a later round shows that
     /// the append should have arrived.
     last_append_round: u64,
-    /// Whether the follower has responded since the last quorum check.
+    /// Whether the follower has responded since the last quorum check, or was quiet then.
     pub(crate) active: bool,
     pub(crate) flow_control: FlowControl,
     pub(crate) eligibility: Eligibility,
+    pub(crate) agreement: Agreement,
     /// Limits the entries in flight.
     slow_start: SlowStart,
     state: ProgressState,
@@ -88,6 +89,7 @@ impl Progress {
             active: true,
             flow_control: FlowControl::NEW,
             eligibility: Eligibility::NEW,
+            agreement: Agreement::NONE,
             slow_start: SlowStart::UNLIMITED,
             state: ProgressState::Probe { in_flight: false },
         }
@@ -272,6 +274,7 @@ impl Progress {
     /// it. Returns whether the leader should send another append to find out.
     pub(crate) fn on_heartbeat_ack(&mut self, round: u64, overtaking_rounds: u64) -> bool {
         self.round = self.round.max(round);
+        self.agreement.on_response(round);
         if let ProgressState::Snapshot(sender) = &mut self.state {
             sender.on_any_response();
             return false;

@@ -4,7 +4,7 @@
 #[cfg(doc)]
 use crate::Input;
 use crate::extensions::{
-    Backoff, Disk, Exchange, Peers, Preference, Promise, Repair, Timeouts, WritePacing,
+    Backoff, Disk, Exchange, Peers, Preference, Promise, Quiet, Repair, Timeouts, WritePacing,
 };
 use crate::mutation::bug;
 use crate::probe::{Probe, Unhandled};
@@ -91,8 +91,8 @@ pub(crate) struct Core {
     pub(crate) elapsed_ticks: u32,
     /// The current randomized election timeout, in ticks.
     pub(crate) timeout_ticks: u32,
-    /// Ticks since the last message from a leader, or since the boot. A lease may still rely on a
-    /// restarted member, so the member grants no votes during its first election timeout.
+    /// Ticks since the last message from a leader, since waking, or since the boot. A lease may
+    /// rely on a restarted member, so the member grants no votes during its first election timeout.
     pub(crate) ticks_since_leader: u32,
     pub(crate) elections: u64,
     pub(crate) dropped: Dropped,
@@ -104,6 +104,7 @@ pub(crate) struct Core {
     pub(crate) peers: Peers,
     pub(crate) preference: Preference,
     pub(crate) promise: Promise,
+    pub(crate) quiet: Quiet,
     pub(crate) repair: Option<Repair>,
     pub(crate) write_pacing: WritePacing,
     pub(crate) timeouts: Timeouts,
@@ -149,6 +150,7 @@ impl Raft {
             postponed_promotions: Vec::new(),
             lease: Lease::default(),
             promise: Promise::default(),
+            quiet: Quiet::default(),
             peers: Peers::default(),
             timeouts: Timeouts::new(config.election_ticks),
             write_pacing: WritePacing::default(),
@@ -288,6 +290,7 @@ impl Raft {
         if !matches!(body, Body::HeartbeatAck { .. }) {
             self.mark_dirty();
         }
+        self.wake_for_message(from, &body);
 
         match (&mut self.role, body) {
             (_, Body::PreVote { last }) => self.on_pre_vote(from, term, last),
@@ -347,6 +350,9 @@ impl Raft {
             }
             (_, Body::ReadAt { boot, number, index }) => self.core.on_read_at(boot, number, index),
 
+            // A wake-up has had its effect.
+            (_, Body::HeartbeatAck { round: 0 }) => {}
+
             // Responses to requests that this member sent in an earlier role.
             (_, Body::Voted(_) | Body::Appended { .. } | Body::Rejected { .. })
             | (_, Body::HeartbeatAck { .. } | Body::Received { .. }) => {
@@ -367,6 +373,7 @@ impl Raft {
         self.core.ticks_since_leader = 0;
         self.core.extend_idle_time();
         self.core.timeouts.on_leader_contact();
+        self.core.quiet.on_leader_contact();
     }
 
     /// Becomes a follower in `term`.
@@ -396,6 +403,7 @@ impl Raft {
         }
 
         self.core.resolve_forwarded();
+        self.core.quiet.on_role_changed();
         self.core.reset_timer();
         self.core.elapsed_ticks = elapsed_ticks;
     }

@@ -2,7 +2,7 @@
 //! commits the entries that a quorum holds. A follower runs the consistency check, appends the
 //! entries, and acknowledges them once they are durable.
 
-use crate::extensions::{Watchdog, Witness};
+use crate::extensions::{Idleness, Watchdog, Witness};
 use crate::mutation::bug;
 use crate::protocol::idle_time::IdleTime;
 use crate::protocol::progress::Progress;
@@ -38,6 +38,7 @@ pub(crate) struct Leader {
     pub(crate) transfer: Option<Transfer>,
     pub(crate) watchdog: Box<Watchdog>,
     pub(crate) witness: Option<Witness>,
+    pub(crate) idleness: Idleness,
     /// Whether there may be something to send. The flag saves an idle leader from scanning its
     /// followers on every tick.
     pub(crate) dirty: bool,
@@ -74,6 +75,7 @@ impl Raft {
             transfer: None,
             watchdog: Box::default(),
             witness: None,
+            idleness: Idleness::default(),
             dirty: true,
         };
         self.become_role(Role::Leader(leader));
@@ -101,6 +103,7 @@ impl Raft {
 
         let id = EntryId::new(self.core.term, self.core.log.last().index.next());
         self.core.append_entry(Entry { id, time, kind, data });
+        self.wake_for_request();
         self.mark_dirty();
         id
     }
@@ -140,9 +143,18 @@ impl Raft {
             }
         }
 
-        if self.core.elapsed_ticks.is_multiple_of(round_interval) {
+        if self.core.elapsed_ticks.is_multiple_of(round_interval)
+            && self.has_recipient_for_round(round_interval)
+        {
             self.broadcast_heartbeat();
         }
+    }
+
+    /// Whether a periodic round is worth starting. An idle leader skips those that reach nobody.
+    fn has_recipient_for_round(&self, round_interval: u32) -> bool {
+        let Role::Leader(leader) = &self.role else { return false };
+        let is_due = |progress| self.core.is_heartbeat_due(progress, round_interval);
+        !leader.idleness.is_idle() || leader.followers.values().any(is_due)
     }
 
     /// Check-quorum (thesis §6.2): returns whether a quorum has responded since the previous check,
@@ -158,7 +170,9 @@ impl Raft {
             if !progress.active {
                 progress.eligibility.restart();
             }
-            progress.active = false;
+
+            // A quiet follower counts for this period, so that it has a whole one after waking.
+            progress.active = self.core.quiet_interval(progress).is_some();
         }
         is_active
     }
@@ -168,6 +182,7 @@ impl Raft {
     fn broadcast_heartbeat(&mut self) {
         let Role::Leader(leader) = &mut self.role else { return };
         leader.round += 1;
+        leader.idleness.on_round();
         self.core.lease.round_sent(leader.round, self.core.now);
 
         let committed = self.core.log.committed();
@@ -175,7 +190,7 @@ impl Raft {
             leader.begin_reads(committed);
         }
 
-        let round = self.core.request_promises(leader.round).encode();
+        let round = self.core.request_promises(leader.round);
         let round_interval = self.core.round_interval(leader);
         let mut read_voters = self.core.voters_for_reads(leader);
         for progress in leader.followers.values_mut() {
@@ -185,6 +200,8 @@ impl Raft {
             }
 
             self.core.record_heartbeat(progress);
+            let round =
+                self.core.mark_heartbeat(progress, round, leader.idleness.is_idle()).encode();
             let commit = self.core.heartbeat_commit(progress);
             self.core.send_now(progress.member, Body::Heartbeat { round, commit });
         }
@@ -280,12 +297,12 @@ impl Raft {
     }
 
     /// Sends each follower the missing entries that fit into its window, and starts a heartbeat
-    /// round if reads are waiting. Called once per `Output`, so that the proposals of a batch share
-    /// appends.
+    /// round if reads are waiting or the leader has woken. Called once per `Output`, so that the
+    /// proposals of a batch share appends.
     pub(crate) fn send_appends(&mut self) {
         if let Role::Leader(leader) = &self.role
-            && leader.reads.needs_round()
-            && self.core.can_serve_reads()
+            && (leader.idleness.needs_round()
+                || (leader.reads.needs_round() && self.core.can_serve_reads()))
         {
             self.broadcast_heartbeat();
         }
@@ -513,6 +530,7 @@ impl Core {
 
     /// Responds to a heartbeat, unless its commit index is invalid.
     pub(crate) fn on_heartbeat(&mut self, leader: MemberId, round: Round, commit: Index) {
+        self.record_mark(round);
         if self.on_committed(commit) {
             self.send_now(leader, self.heartbeat_ack(round));
         }

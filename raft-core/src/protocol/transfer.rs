@@ -39,6 +39,7 @@ impl Raft {
             self.core.lease.revoke();
         }
 
+        self.wake_for_request();
         self.send_timeout_now();
     }
 

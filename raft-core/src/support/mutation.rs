@@ -245,6 +245,10 @@ mutations! {
     HeartbeatDeadlineMissed,
     /// A member without a leader names a deadline after its election timeout.
     ElectionDeadlineMissed,
+    /// A pre-vote does not wake a quiet member.
+    PreVoteDoesNotWake,
+    /// A leader that wakes checks its quorum before the followers have had a timeout to respond.
+    WakingLeaderChecksQuorumAtOnce,
     /// A stuck leader stays because no data voter has acknowledged all entries of the witness.
     StuckLeaderTrustsMatchIndexes,
     /// A configuration stays in effect after its entry is truncated.

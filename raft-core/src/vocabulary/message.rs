@@ -84,7 +84,8 @@ pub enum Body {
     },
     /// The response to a heartbeat.
     HeartbeatAck {
-        /// The round of the heartbeat. The upper bits may hold a promise.
+        /// The round of the heartbeat. The upper bits may hold a promise. 0 confirms no heartbeat,
+        /// and wakes a [quiet](crate::Input::SetIdleHeartbeat) receiver.
         round: u64,
     },
     /// Completes a leadership transfer: the receiver, whose log is up to date, starts an election
@@ -179,7 +180,8 @@ impl fmt::Display for Body {
             Self::Rejected { prev, hint } => write!(f, "prev={prev} hint={hint}"),
             Self::Committed { commit } => write!(f, "commit={commit}"),
             Self::Heartbeat { round, commit } => {
-                write!(f, "round={} commit={commit}", Round::decode(*round).number)
+                let mark = if self.is_quiet_heartbeat() { " quiet" } else { "" };
+                write!(f, "round={} commit={commit}{mark}", Round::decode(*round).number)
             }
             Self::HeartbeatAck { round } => write!(f, "round={}", Round::decode(*round).number),
             Self::TimeoutNow => Ok(()),
@@ -245,16 +247,18 @@ impl Round {
         let promise = match field >> ROUND_BITS {
             0 => PromiseStatus::NotRequested,
             1 => PromiseStatus::Requested,
+            2 => PromiseStatus::RequestedQuietly,
             millis => PromiseStatus::Given { millis },
         };
         Self { number: field & ((1 << ROUND_BITS) - 1), promise }
     }
 
-    /// A promise of less than 2 ms is encoded as no promise.
+    /// A promise of less than 3 ms is decoded as no promise.
     pub(crate) const fn encode(self) -> u64 {
         let promise = match self.promise {
             PromiseStatus::NotRequested => 0,
             PromiseStatus::Requested => 1,
+            PromiseStatus::RequestedQuietly => 2,
             PromiseStatus::Given { millis } => millis,
         };
         promise << ROUND_BITS | self.number
@@ -267,6 +271,8 @@ pub(crate) enum PromiseStatus {
     NotRequested,
     /// The leader requests a promise. In a response, this means that none is given.
     Requested,
+    /// The same from an idle leader, whose next heartbeat may take an idle interval.
+    RequestedQuietly,
     Given {
         millis: u64,
     },
@@ -304,6 +310,14 @@ impl Body {
             }
             _ => None,
         }
+    }
+
+    /// Whether this is a heartbeat after which the next one may take an
+    /// [idle interval](crate::Input::SetIdleHeartbeat).
+    #[must_use]
+    pub const fn is_quiet_heartbeat(&self) -> bool {
+        let Self::Heartbeat { round, .. } = self else { return false };
+        matches!(Round::decode(*round).promise, PromiseStatus::RequestedQuietly)
     }
 
     /// Returns the refusal of this message, if it is a request.

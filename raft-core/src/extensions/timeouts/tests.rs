@@ -28,7 +28,7 @@ fn learner_timeout_depends_only_on_its_leader() {
     cluster.round_trips.insert(3, 2_000);
     cluster.run(10);
     assert_eq!(cluster.raft(2).effective_election_ticks(), 800);
-    assert_eq!(cluster.raft(4).effective_election_ticks(), 300);
+    assert_eq!(cluster.raft(4).effective_election_ticks(), 15);
 
     cluster.round_trips.insert(1, 1_000);
     cluster.run(10);
@@ -145,7 +145,7 @@ fn heartbeats_follow_each_announcement() {
     let mut cluster = Cluster::led(3, &[MemberRole::Learner], 600);
     cluster.unannounced.insert(3);
     cluster.run(24_000);
-    assert_eq!([2, 3, 4].map(|node| cluster.heartbeats_to(node)), [50, 800, 40]);
+    assert_eq!([2, 3, 4].map(|node| cluster.heartbeats_to(node)), [50, 800, 50]);
 }
 
 #[test]
@@ -183,18 +183,6 @@ fn reads_do_not_flood_voter_on_thin_link() {
     }
     assert!(cluster.heartbeats_to(2) >= 600);
     assert!(cluster.heartbeats_to(3) < 200, "{}", cluster.heartbeats_to(3));
-}
-
-#[test]
-fn reads_send_no_heartbeats_to_learners() {
-    let mut cluster = Cluster::led(3, &[MemberRole::Learner], 0);
-    for number in (0..600).map(RequestNumber) {
-        cluster.raft(1).step(Input::Read { number });
-        cluster.run(10);
-    }
-    assert!(cluster.heartbeats_to(2) >= 600);
-    assert!((9..=11).contains(&cluster.heartbeats_to(4)), "{}", cluster.heartbeats_to(4));
-    assert_eq!(cluster.raft(4).leader(), Some(id(1)));
 }
 
 #[test]

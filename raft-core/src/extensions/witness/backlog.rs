@@ -49,7 +49,7 @@ impl Lag {
         if progress.matched >= self.target {
             self.target = core.log.committed();
             self.target_age_millis = 0;
-        } else if core.responsive_link(node).is_some() {
+        } else if core.responsive_link(progress).is_some() {
             self.target_age_millis = self.target_age_millis.saturating_add(tick_millis);
         }
 

@@ -111,7 +111,7 @@ impl CatchUp {
 
         // The time in which the voter is unreachable or lacks nothing says nothing about its rate.
         if let Some(sample) = &mut self.sample
-            && core.responsive_link(progress.member.node).is_some()
+            && core.responsive_link(progress).is_some()
             && self.lag.bytes() > 0
         {
             sample.millis = sample.millis.saturating_add(core.config.tick_millis);
@@ -134,7 +134,7 @@ impl CatchUp {
     /// Counts a tick since the last progress. Returns the pace that would let the voter catch up,
     /// unless it is lost.
     fn tick_pace(&mut self, core: &Core, progress: &Progress) -> Option<Pace> {
-        let link = core.responsive_link(progress.member.node);
+        let link = core.responsive_link(progress);
         let mut bytes_per_second = self.allowed_rate;
 
         // One append may take many seconds, in which only the transport sees progress.

@@ -20,12 +20,11 @@ fn config(cluster: &mut Cluster) -> Config {
 
 #[test]
 fn idle_members_wait_for_heartbeats() {
-    let mut cluster = Cluster::led(3, &[MemberRole::Learner], 0);
+    let mut cluster = Cluster::led(3, &[], 0);
     let heartbeat_ticks = config(&mut cluster).heartbeat_ticks;
 
     assert_eq!(longest_deadline(&mut cluster, 1), heartbeat_ticks);
     assert_eq!(longest_deadline(&mut cluster, 2), 2 * heartbeat_ticks);
-    assert_eq!(longest_deadline(&mut cluster, 4), 120);
 }
 
 #[test]

@@ -39,6 +39,8 @@ const NOT_DETECTED_BY_SCRIPTS: &[Mutation] = &[
     Mutation::PauseIgnoresPeerTimeouts,
     Mutation::HeartbeatDeadlineMissed,
     Mutation::ElectionDeadlineMissed,
+    Mutation::PreVoteDoesNotWake,
+    Mutation::WakingLeaderChecksQuorumAtOnce,
     Mutation::StuckLeaderTrustsMatchIndexes,
     Mutation::SnapshotOfALaterConfiguration,
     Mutation::StaleAppendResetsTheTimer,

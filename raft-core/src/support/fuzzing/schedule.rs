@@ -214,6 +214,7 @@ impl Cluster {
         let links = peers.map(|peer| (peer.me.node, link)).collect();
 
         self.handle(position, Input::AdaptToLinks(Switch::On));
+        self.handle(position, Input::SetIdleHeartbeat { ticks: 8 });
         self.handle(position, Input::Links(links));
     }
 

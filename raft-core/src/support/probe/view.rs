@@ -83,6 +83,16 @@ impl<'a> View<'a> {
         self.0.core.election_spread_ticks()
     }
 
+    /// The member's idle interval, or 0 if it is never quiet.
+    pub fn idle_ticks(self) -> u32 {
+        self.0.core.idle_ticks().unwrap_or(0)
+    }
+
+    /// Whether a leader sends only rare heartbeats to this voter, or is that voter.
+    pub fn is_quiet_voter(self, node: NodeId) -> bool {
+        self.leader().is_some_and(|leader| self.0.core.is_quiet_voter(leader, node))
+    }
+
     pub const fn clock_millis(self) -> u64 {
         self.0.core.now
     }
@@ -163,7 +173,7 @@ impl<'a> View<'a> {
 pub const fn stated_promise(round: u64) -> Option<u64> {
     match Round::decode(round).promise {
         PromiseStatus::Given { millis } => Some(millis),
-        PromiseStatus::NotRequested | PromiseStatus::Requested => None,
+        _ => None,
     }
 }
 
