@@ -174,17 +174,16 @@ pub struct Timing {
     /// The maximum delay between two dials. After a refused handshake, it grows to four times the
     /// duration of that handshake. Default: 1 s.
     pub backoff_max: Duration,
-    /// The interval between keepalive pings. Default: 500 ms.
+    /// The interval between pings on a busy path, and the time after which a frame without a
+    /// response causes one. Default: 500 ms.
     ///
-    /// With more than three members, a path in use is pinged at twice this interval. An idle path
-    /// waits for two intervals per member beyond the third, so that a member's idle traffic does
-    /// not grow with the cluster. On a direct connection, that growth ends at 30 s.
+    /// An idle connection is pinged after 30 s of silence, and every path after five minutes.
     pub keepalive_interval: Duration,
-    /// A link that receives nothing for this long is considered dead. Must be greater than
-    /// `keepalive_interval`. Default: 2 s.
+    /// A link on which a frame has had no response for this long is considered dead. Must be
+    /// greater than `keepalive_interval`. Default: 2 s.
     ///
     /// The difference between the two is the time that a pong may take. It grows to four round
-    /// trips on a slow link, and is added to the actual interval between pings.
+    /// trips on a slow link.
     pub keepalive_timeout: Duration,
 }
 

@@ -49,7 +49,7 @@ pub struct PathEstimate {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Adaptation {
-    /// Timeouts, ping intervals, fragment sizes and the data in flight follow the measurements.
+    /// Timeouts, fragment sizes and the data in flight follow the measurements.
     #[default]
     On,
     /// [`Timing`](crate::Timing) and [`Limits`](crate::Limits) apply unchanged.
@@ -109,6 +109,7 @@ impl Path {
     pub(crate) fn probe(&mut self, now: Duration) -> u64 {
         let timestamp = self.next_timestamp(now) | PROBE_BIT;
         self.window.on_probe(timestamp, now);
+        self.keepalive.on_probe(now);
         timestamp
     }
 

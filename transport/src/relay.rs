@@ -80,7 +80,18 @@ impl Shared {
     /// Sends the pending link-state records, and wakes the task that recomputes routes.
     fn publish_change(&self) {
         self.send_records();
+        self.check_doubtful_links();
         self.routes_changed.notify_one();
+    }
+
+    /// Pings the neighbours that may have gone together with another link. An idle link would
+    /// otherwise hide that for half a minute.
+    fn check_doubtful_links(&self) {
+        let doubtful = self.routing().table.take_doubtful_links();
+        for peer in doubtful.into_iter().filter_map(|node| self.peer(node)) {
+            peer.path(PathKind::Direct).keepalive.expect_response(self.now(), &self.timing);
+            peer.queue.wake();
+        }
     }
 
     /// Queues the routing table's pending link-state records for their neighbours.
@@ -237,7 +248,7 @@ pub(crate) async fn maintain_routes(shared: Arc<Shared>) {
 
         // Most routes of a large cluster are idle, and need nothing unless a link has changed.
         let policy = shared.keepalive_policy();
-        let next_check = shared.now() + policy.active_interval();
+        let next_check = shared.now() + policy.timing.keepalive_interval;
         for peer in shared.peers() {
             let is_idle = peer.has_relay_route()
                 && peer.path(PathKind::Relayed).keepalive.ping_due_at(&policy) > next_check;
@@ -340,5 +351,5 @@ fn ping_if_due(
     }
 
     // An idle route may come into use at any time, which brings its next ping forward.
-    path.keepalive.ping_due_at(policy).min(now + policy.active_interval())
+    path.keepalive.ping_due_at(policy).min(now + policy.timing.keepalive_interval)
 }

@@ -177,8 +177,7 @@ impl Shared {
     }
 
     pub(crate) fn keepalive_policy(&self) -> KeepalivePolicy {
-        let peers = self.peer_count.load(Ordering::Relaxed);
-        KeepalivePolicy { timing: self.timing, adaptation: self.adaptation(), peers }
+        KeepalivePolicy { timing: self.timing, adaptation: self.adaptation() }
     }
 
     /// Returns the time for which a duplicate connection to `peer` is still read, and its

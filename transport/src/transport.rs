@@ -275,6 +275,13 @@ impl Transport {
         peers.iter().filter_map(|peer| Some((peer.node, peer.path_estimate()?))).collect()
     }
 
+    /// Returns a number that rises whenever the links of any member change. Frames may have been
+    /// lost at that time, even if no peer became unreachable.
+    #[must_use]
+    pub fn link_changes(&self) -> u64 {
+        self.shared.routing().table.changes()
+    }
+
     /// Returns the [`round_trip`](PathEstimate::round_trip) of the current path to `peer`.
     #[must_use]
     pub fn round_trip(&self, peer: NodeId) -> Option<Duration> {

@@ -18,6 +18,7 @@ use crate::wire::hello::Hello;
 use bytes::BufMut;
 use holm_raft_core::probe::{self, Periodic, Probe};
 use holm_raft_core::{MemberId, bug};
+use std::convert::Infallible;
 use std::fmt;
 use std::ops::ControlFlow;
 use std::pin::pin;
@@ -241,10 +242,12 @@ impl<'a> ConnectionIo<'a> {
         }
 
         let mut ping_timer = pin!(sleep_until(*started_at));
+        let ping_due_at = || self.path().keepalive.ping_due_at(&self.shared.keepalive_policy());
         loop {
-            let ping_at = self.path().keepalive.ping_due_at(&self.shared.keepalive_policy());
-            if ping_timer.deadline() != *started_at + ping_at {
-                ping_timer.as_mut().reset(*started_at + ping_at);
+            // A timer that is too early only repeats this iteration, so most writes leave it alone.
+            let ping_at = *started_at + ping_due_at();
+            if ping_timer.is_elapsed() || ping_timer.deadline() > ping_at {
+                ping_timer.as_mut().reset(ping_at);
             }
 
             tokio::select! { biased;
@@ -259,7 +262,7 @@ impl<'a> ConnectionIo<'a> {
             }
 
             let now = self.shared.now();
-            if now >= ping_at {
+            if now >= ping_due_at() {
                 probe::emit(|| Probe::Periodic(Periodic::Ping(self.peer.node)));
                 let timestamp = self.path().ping(now);
                 // `None` addresses the ping to the direct peer, not to a member behind a relay.
@@ -271,7 +274,11 @@ impl<'a> ConnectionIo<'a> {
                 continue;
             }
 
-            if let Err(error) = write_and_flush(writer, out).await {
+            let written = tokio::select! { biased;
+                written = write_and_flush(writer, out) => written,
+                never = self.watch_blocked_write() => match never {},
+            };
+            if let Err(error) = written {
                 return CloseReason::Failed(format!("writing failed: {error}"));
             }
             self.peer.record_sent(scheduler.take_frame_count(), out.pending_bytes());
@@ -281,6 +288,16 @@ impl<'a> ConnectionIo<'a> {
             if out.needs_new_key() {
                 return CloseReason::KeyExhausted;
             }
+        }
+    }
+
+    /// Requires signs of life from the peer for as long as a write is blocked, because no ping can
+    /// be sent meanwhile.
+    async fn watch_blocked_write(self) -> Infallible {
+        let timing = &self.shared.timing;
+        loop {
+            sleep(timing.keepalive_interval).await;
+            self.path().keepalive.expect_response(self.shared.now(), timing);
         }
     }
 

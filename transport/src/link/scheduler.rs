@@ -152,7 +152,7 @@ impl<'a> Scheduler<'a> {
         }
 
         if has_sent {
-            self.peer.path(PathKind::Direct).keepalive.on_sent(self.now);
+            self.peer.path(PathKind::Direct).keepalive.on_sent(self.now, &self.shared.timing);
         }
     }
 
@@ -437,7 +437,7 @@ impl<'a> Scheduler<'a> {
         };
 
         if let Some(peer) = destination {
-            peer.path(PathKind::Relayed).keepalive.on_sent(self.now);
+            peer.path(PathKind::Relayed).keepalive.on_sent(self.now, &self.shared.timing);
         }
 
         if bytes <= bytes_max {

@@ -2,7 +2,15 @@
 //! from their pongs, and decides when the peer has been silent for too long.
 //!
 //! Each end relies only on the pongs to its own pings, so the two ends need not agree on an
-//! interval.
+//! interval. A path is pinged only for a reason, because its link may be metered:
+//!
+//! - It is busy, or its round-trip time has changed, so that the estimate needs samples.
+//! - A frame has had no response.
+//! - Nothing has arrived for so long that a NAT gateway may forget the connection.
+//! - The latest sample is old.
+//!
+//! A relay can't read what it forwards, so these rules know only when frames are sent. A rare
+//! heartbeat and its response meet none of them.
 
 use crate::config::{TIMEOUT_FACTOR_MAX, Timing};
 use crate::path::{Adaptation, PathKind};
@@ -18,29 +26,24 @@ const OUTLIERS_MAX: usize = 2;
 /// A pong is sampled only if its ping was sent this long after the ping of the previous sample, so
 /// that the frequent probes of a transfer do not displace all earlier samples.
 const SAMPLE_INTERVAL_MIN: Duration = Duration::from_millis(200);
-/// A round-trip time is an outlier if it exceeds the estimate by half, plus this margin.
+/// A round-trip time is an outlier if it exceeds the estimate by half, or is less than half of it,
+/// by more than this margin.
 const OUTLIER_MARGIN: Duration = Duration::from_millis(10);
-/// The maximum interval between pings on a connection, which keeps the connection's state alive in
-/// NAT gateways and load balancers.
-const CONNECTION_INTERVAL_MAX: Duration = Duration::from_secs(30);
+/// The silence after which a connection is pinged, which keeps its state alive in NAT gateways and
+/// load balancers.
+const CONNECTION_SILENCE_MAX: Duration = Duration::from_secs(30);
+/// The longest interval between two pings on any path.
+const PING_INTERVAL_MAX: Duration = Duration::from_secs(300);
 /// The number of round trips after which a response is overdue.
 const ROUND_TRIPS_MAX: u32 = 4;
 /// The amount by which a ping's timestamp may precede the previous sample.
 const TIMESTAMP_TOLERANCE: Duration = Duration::from_millis(1);
-/// Up to this number of peers, idle paths are pinged at the configured interval.
-const UNSCALED_PEERS_MAX: u32 = 2;
-/// The number of configured intervals between the pings on an idle path, per further peer.
-const INTERVALS_PER_PEER: u32 = 2;
-/// The maximum number of configured intervals between the pings on a path that is in use.
-const ACTIVE_INTERVALS_MAX: u32 = 2;
 
 /// The settings from which ping intervals and timeouts are derived.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct KeepalivePolicy {
     pub(crate) timing: Timing,
     pub(crate) adaptation: Adaptation,
-    /// The number of this member's peers.
-    pub(crate) peers: u32,
 }
 
 /// The ping schedule and the round-trip times of one path.
@@ -55,35 +58,17 @@ pub(crate) struct Keepalive {
     sampled_at: Duration,
     pinged_at: Option<Duration>,
     received_at: Duration,
-    /// The time of the first transmission after `received_at`, ignoring pings and pongs.
+    /// The time since which a response is awaited.
     unanswered_since: Option<Duration>,
-    /// Whether anything but pings and pongs was sent after the latest ping.
-    is_active: bool,
+    /// The latest transmission, ignoring pings and pongs, and the first one of the series without a
+    /// pause that it belongs to.
+    sent_at: Duration,
+    series_began_at: Duration,
+    /// Whether, after the latest ping, such a series has outlasted the interval between pings.
+    is_busy: bool,
 }
 
 impl KeepalivePolicy {
-    /// Returns the interval between pings on an idle path. The interval grows with the number of
-    /// peers, so that a member's idle traffic does not.
-    fn idle_interval(&self, kind: PathKind) -> Duration {
-        let interval = self.timing.keepalive_interval;
-        let further_peers = self.peers.saturating_sub(UNSCALED_PEERS_MAX);
-        let scaled =
-            interval.saturating_mul(further_peers.saturating_mul(INTERVALS_PER_PEER).max(1));
-
-        match (self.adaptation, kind) {
-            (Adaptation::Off, _) => interval,
-            // NAT gateways and load balancers forget a connection that is idle for too long.
-            (Adaptation::On, PathKind::Direct) => scaled.min(CONNECTION_INTERVAL_MAX).max(interval),
-            (Adaptation::On, PathKind::Relayed) => scaled,
-        }
-    }
-
-    /// Returns the interval between pings on a path that is in use.
-    pub(crate) fn active_interval(&self) -> Duration {
-        let interval_max = self.timing.keepalive_interval.saturating_mul(ACTIVE_INTERVALS_MAX);
-        self.idle_interval(PathKind::Direct).min(interval_max)
-    }
-
     /// Returns `timeout`, raised to the time that a response may take on a path with this
     /// round-trip time.
     pub(crate) fn scale(&self, timeout: Duration, round_trip: Option<Duration>) -> Duration {
@@ -106,7 +91,9 @@ impl Keepalive {
             pinged_at: None,
             received_at: now,
             unanswered_since: None,
-            is_active: false,
+            sent_at: now,
+            series_began_at: now,
+            is_busy: false,
         }
     }
 
@@ -128,14 +115,35 @@ impl Keepalive {
     }
 
     /// Records that a frame other than a ping or pong was sent.
-    pub(crate) fn on_sent(&mut self, now: Duration) {
+    pub(crate) fn on_sent(&mut self, now: Duration, timing: &Timing) {
+        if now >= self.sent_at + timing.keepalive_interval {
+            self.series_began_at = now;
+        }
+        self.sent_at = now;
+        self.is_busy |= now >= self.series_began_at + timing.keepalive_interval;
+
+        self.expect_response(now, timing);
+    }
+
+    /// Requires a sign of life from the peer, unless it has just given one. A frame that is sent so
+    /// soon may itself be a response.
+    pub(crate) fn expect_response(&mut self, now: Duration, timing: &Timing) {
+        if self.silence(now) >= timing.keepalive_interval {
+            self.unanswered_since.get_or_insert(now);
+        }
+    }
+
+    /// Records a ping that follows data, whose pong is due like any other.
+    pub(super) fn on_probe(&mut self, now: Duration) {
         self.unanswered_since.get_or_insert(now);
-        self.is_active = true;
     }
 
     pub(super) fn on_ping(&mut self, now: Duration) {
+        // On a busy path, the peer's silence is abnormal from its beginning.
+        self.unanswered_since.get_or_insert(if self.is_busy { self.received_at } else { now });
+
         self.pinged_at = Some(now);
-        self.is_active = false;
+        self.is_busy = false;
     }
 
     /// Samples the round-trip time of the ping that was sent at `sent_at`.
@@ -171,30 +179,43 @@ impl Keepalive {
     /// Returns the time at which the next ping is due.
     pub(crate) fn ping_due_at(&self, policy: &KeepalivePolicy) -> Duration {
         let Some(pinged_at) = self.pinged_at else { return Duration::ZERO };
+        let interval = policy.timing.keepalive_interval;
 
-        // The estimate needs more samples if it has none, or if the latest one is an outlier.
-        let is_unconfirmed = match (self.samples.back(), self.round_trip()) {
-            (Some(latest), Some(estimate)) => *latest > estimate + estimate / 2 + OUTLIER_MARGIN,
-            _ => true,
-        };
-        // A relay may have dropped the ping or its pong.
-        let is_unanswered = self.kind == PathKind::Relayed && self.received_at < pinged_at;
-
-        let interval = if self.is_active || is_unconfirmed || is_unanswered {
-            policy.active_interval()
-        } else {
-            policy.idle_interval(self.kind)
-        };
         bug!(PingsTooFrequent => return pinged_at + interval / 2);
-        pinged_at.saturating_add(interval)
+        if self.is_busy || self.needs_samples() {
+            return pinged_at.saturating_add(interval);
+        }
+
+        // A response may be on its way. A relay may also have dropped it, so a ping is repeated.
+        let patience = interval + self.round_trip.unwrap_or_default().min(interval);
+        let if_unanswered = self.unanswered_since.map_or(Duration::MAX, |since| since + patience);
+        let if_idle = self.idle_at(policy).min(pinged_at + PING_INTERVAL_MAX);
+        if_unanswered.min(if_idle).max(pinged_at + patience)
     }
 
-    /// Returns the time at which the peer counts as unreachable unless more bytes arrive: the time
-    /// by which a ping is certainly sent, plus the time that its pong may take.
+    /// Whether the estimate has no sample, or the latest one is an outlier.
+    fn needs_samples(&self) -> bool {
+        let Some((latest, estimate)) = self.samples.back().zip(self.round_trip) else {
+            return true;
+        };
+        *latest > estimate + estimate / 2 + OUTLIER_MARGIN
+            || *latest + OUTLIER_MARGIN < estimate / 2
+    }
+
+    /// Returns the time at which silence alone causes a ping.
+    fn idle_at(&self, policy: &KeepalivePolicy) -> Duration {
+        let silence_max = match self.kind {
+            PathKind::Direct => CONNECTION_SILENCE_MAX,
+            PathKind::Relayed => PING_INTERVAL_MAX,
+        };
+        self.received_at.saturating_add(silence_max.max(policy.timing.keepalive_interval))
+    }
+
+    /// Returns the time at which the peer counts as unreachable unless more bytes arrive.
     pub(crate) fn deadline(&self, policy: &KeepalivePolicy) -> Duration {
-        let if_idle = self.received_at.saturating_add(policy.idle_interval(self.kind));
-        let if_active = self.unanswered_since.map(|at| at.saturating_add(policy.active_interval()));
-        if_idle.min(if_active.unwrap_or(Duration::MAX)).saturating_add(self.pong_timeout(policy))
+        let awaited_since =
+            self.idle_at(policy).min(self.unanswered_since.unwrap_or(Duration::MAX));
+        awaited_since.saturating_add(self.timeout(policy))
     }
 
     /// Returns the minimum silence after which the peer counts as unreachable.
@@ -216,8 +237,8 @@ mod tests {
 
     const MILLI: Duration = Duration::from_millis(1);
 
-    fn policy(peers: u32, adaptation: Adaptation) -> KeepalivePolicy {
-        KeepalivePolicy { timing: Timing::default(), adaptation, peers }
+    fn policy(adaptation: Adaptation) -> KeepalivePolicy {
+        KeepalivePolicy { timing: Timing::default(), adaptation }
     }
 
     /// Returns a path that has sent a ping every 500 ms, with these round-trip times.
@@ -226,6 +247,7 @@ mod tests {
         for (number, round_trip) in (0..).zip(millis) {
             let sent_at = MILLI * 500 * number;
             keepalive.on_ping(sent_at);
+            keepalive.on_received(sent_at + MILLI * *round_trip);
             keepalive.on_pong(sent_at, sent_at + MILLI * *round_trip);
         }
         keepalive
@@ -244,22 +266,67 @@ mod tests {
 
     #[test]
     fn timeout_scales_with_round_trip() {
-        let timeout = |millis, adaptation| measured(&[millis]).deadline(&policy(2, adaptation));
+        let timeout = |millis, adaptation| measured(&[millis]).timeout(&policy(adaptation));
         assert_eq!(timeout(1, Adaptation::On), Timing::default().keepalive_timeout);
         assert_eq!(timeout(2_000, Adaptation::On), MILLI * 8_500);
         assert_eq!(timeout(60_000, Adaptation::On), MILLI * 24_500);
         assert_eq!(timeout(2_000, Adaptation::Off), Timing::default().keepalive_timeout);
     }
 
+    /// Returns the number of pings in ten minutes, if a frame is sent every `period` milliseconds,
+    /// and one arrives `delay` milliseconds after each.
+    fn pings(period: u32, delay: u32) -> usize {
+        let mut keepalive = measured(&[0]);
+        let policy = policy(Adaptation::On);
+
+        let is_pinged = |millis: &u32| {
+            let now = MILLI * *millis;
+            if millis.is_multiple_of(period) {
+                keepalive.on_sent(now, &policy.timing);
+            }
+            if millis % period == delay {
+                keepalive.on_received(now);
+            }
+
+            let is_due = now >= keepalive.ping_due_at(&policy);
+            if is_due {
+                keepalive.on_ping(now);
+                keepalive.on_received(now);
+                keepalive.on_pong(now, now);
+            }
+            is_due
+        };
+        (10..=600_000).step_by(10).filter(is_pinged).count()
+    }
+
+    #[test]
+    fn rare_exchanges_cause_no_pings() {
+        assert_eq!(pings(30, 10), 1_199, "a busy path");
+        assert_eq!(pings(1_000, 10), 2, "a leader's quiet path");
+        assert_eq!(pings(1_000, 990), 2, "a follower's quiet path");
+        assert_eq!(pings(25_000, 10), 2);
+        assert_eq!(pings(u32::MAX, 0), 20, "an unused path");
+    }
+
     #[test]
     fn idle_path_is_checked_once_used() {
-        let (mut keepalive, policy) = (measured(&[1]), policy(62, Adaptation::On));
-        assert_eq!(keepalive.ping_due_at(&policy), MILLI * 30_000);
-        assert_eq!(keepalive.deadline(&policy), MILLI * 31_500);
-        keepalive.on_sent(MILLI * 10_000);
-        assert!(keepalive.ping_due_at(&policy) <= MILLI * 10_000);
-        assert_eq!(keepalive.deadline(&policy), MILLI * 12_500);
+        let mut keepalive = measured(&[0]);
+        let policy = policy(Adaptation::On);
+        let times = |path: &Keepalive| [path.ping_due_at(&policy), path.deadline(&policy)];
+        assert_eq!(times(&keepalive), [MILLI * 30_000, MILLI * 32_000]);
+
+        keepalive.on_sent(MILLI * 10_000, &policy.timing);
+        assert_eq!(times(&keepalive), [MILLI * 10_500, MILLI * 12_000]);
+
         keepalive.on_received(MILLI * 10_001);
-        assert_eq!(keepalive.deadline(&policy), MILLI * 41_501);
+        assert_eq!(times(&keepalive), [MILLI * 40_001, MILLI * 42_001]);
+    }
+
+    #[test]
+    fn changed_round_trip_is_sampled_again() {
+        let needs_samples = |millis: &[u32]| measured(millis).needs_samples();
+        assert!(!needs_samples(&[200, 200, 200, 150]));
+        assert!(needs_samples(&[200, 200, 200, 400]));
+        assert!(needs_samples(&[200, 200, 200, 80]));
     }
 }

@@ -54,6 +54,10 @@ pub(crate) struct RoutingTable {
     peers: BTreeSet<NodeId>,
     /// The members to which this member has a direct link.
     links: BTreeSet<NodeId>,
+    /// The neighbours to which another link has ended, or all of them if this member has lost one.
+    doubtful_links: BTreeSet<NodeId>,
+    /// The number of times that any member's links have changed.
+    changes: u64,
     /// The sequence number of this member's latest record.
     sequence: u64,
     published_at: Option<Duration>,
@@ -126,6 +130,8 @@ impl RoutingTable {
             relaying,
             peers: BTreeSet::new(),
             links: BTreeSet::new(),
+            doubtful_links: BTreeSet::new(),
+            changes: 0,
             sequence: 0,
             published_at: None,
             is_unpublished: true,
@@ -206,6 +212,7 @@ impl RoutingTable {
     /// Records that the direct link to `node` is down.
     pub(crate) fn link_down(&mut self, node: NodeId, now: Duration) {
         if self.links.remove(&node) {
+            self.doubtful_links.extend(&self.links);
             self.on_links_changed(now);
         }
     }
@@ -263,6 +270,11 @@ impl RoutingTable {
         let is_unchanged = previous.map(content) == Some(content(&stored));
         stored.has_replaced_process =
             previous.is_some_and(|previous| previous.record.start_id != stored.record.start_id);
+
+        if let Some(previous) = previous {
+            let lost = previous.record.neighbours.difference(&stored.record.neighbours);
+            self.doubtful_links.extend(lost.filter(|lost| self.links.contains(lost)));
+        }
 
         self.records.insert(node, stored);
         self.is_connectivity_stale = true;
@@ -428,6 +440,15 @@ impl RoutingTable {
         std::mem::take(&mut self.outbox)
     }
 
+    /// Removes and returns the neighbours whose links may have failed unnoticed.
+    pub(crate) fn take_doubtful_links(&mut self) -> BTreeSet<NodeId> {
+        std::mem::take(&mut self.doubtful_links)
+    }
+
+    pub(crate) const fn changes(&self) -> u64 {
+        self.changes
+    }
+
     /// Returns the next hop on the shortest route to `node` that does not pass through `avoided`,
     /// together with the current process of `node` if its record is known.
     pub(crate) fn next_hop(
@@ -484,6 +505,7 @@ impl RoutingTable {
     /// change, so the refreshes become frequent again.
     fn on_topology_changed(&mut self) {
         self.invalidate_routes();
+        self.changes += 1;
         self.refresh_interval = REFRESH_INTERVAL;
     }
 

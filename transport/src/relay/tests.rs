@@ -517,3 +517,21 @@ fn arbitrary_records_keep_table_consistent() {
     }
     assert!(decoded > 1000, "{decoded} records were decoded");
 }
+
+#[test]
+fn lost_link_casts_doubt_on_the_other_links_of_both_ends() {
+    let mut net = TestNetwork::new(4, BTreeSet::new(), 1);
+    for (one, other) in [(0, 1), (0, 2), (1, 2), (2, 3)] {
+        net.link(one, other);
+    }
+    net.run(REFRESH_INTERVAL);
+
+    // Only the first member notices that the second has gone.
+    let now = net.now;
+    net.table(0).link_down(node(1), now);
+    net.send_pending(0);
+    net.run(REFRESH_INTERVAL);
+
+    let doubtful = [0, 2, 3].map(|index| net.table(index).take_doubtful_links());
+    assert_eq!(doubtful, [[node(2)].into(), [node(1)].into(), BTreeSet::new()]);
+}
