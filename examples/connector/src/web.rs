@@ -18,6 +18,8 @@ use tokio::net::TcpListener;
 use tokio::time::{Instant, timeout_at};
 
 const LOGIN_TIME: Duration = Duration::from_secs(300);
+/// The longest time for which a member admits a user after a revocation, even if it is cut off.
+pub const POLICY_STALENESS_MAX: Duration = Duration::from_secs(10);
 const SECOND_FACTOR: &str = "second factor";
 
 /// The contents of the cookie.
@@ -172,8 +174,8 @@ async fn finish_login(connector: Shared, session: Session<Visitor>) -> Result<Re
     Err(forbidden("The login was not approved"))
 }
 
-/// Checks the policy with a quorum, so that a member that is cut off admits no revoked user. A real
-/// connector would then forward the request to the application.
+/// Checks the policy, which takes a round trip only once in a while. A real connector would then
+/// forward the request to the application.
 async fn enter(
     connector: Shared,
     session: Session<Visitor>,
@@ -181,7 +183,8 @@ async fn enter(
 ) -> Result<Page, Failure> {
     let Some(Visitor::Known(user)) = session.state() else { return Err(forbidden("Log in first")) };
 
-    let apps = connector.node.read(move |policies| policies.apps_of(&user)).await;
+    let read = move |policies: &Policies| policies.apps_of(&user);
+    let apps = connector.node.read_bounded(POLICY_STALENESS_MAX, read).await;
     if !apps.map_err(unavailable)?.contains(&form.app) {
         return Err(forbidden("No policy allows this"));
     }

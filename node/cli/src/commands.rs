@@ -6,6 +6,7 @@ mod cert;
 mod client;
 mod compact;
 mod completions;
+mod consistency;
 mod courier;
 mod data_dir;
 mod exit;
@@ -44,6 +45,7 @@ use crate::client::Endpoint;
 use crate::{bench, demo, interrupt};
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 use client::ClientArgs;
+use consistency::Consistency;
 pub(crate) use exit::Failure;
 use exit::{EXIT_FAILED, EXIT_USAGE};
 use holm_runtime::cluster::topology::{MEMBER_PORT, with_port};
@@ -397,8 +399,7 @@ enum CounterAction {
         /// Read this backup file instead of the cluster
         #[arg(long, value_name = "FILE", conflicts_with = "consistency")]
         backup: Option<std::path::PathBuf>,
-        /// Read consistency; local reads the contacted member's state, which may be stale
-        #[arg(long, value_enum, default_value = "linearizable")]
+        #[command(flatten)]
         consistency: Consistency,
     },
     /// Delete counters, and print their number
@@ -427,13 +428,6 @@ enum CounterAction {
         #[arg(short, long, value_enum, default_value = "table")]
         output: Output,
     },
-}
-
-#[derive(Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
-enum Consistency {
-    Linearizable,
-    Lease,
-    Local,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, clap::ValueEnum)]

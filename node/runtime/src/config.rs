@@ -125,10 +125,16 @@ pub struct Config {
     /// twice this value. Members may use different values, and [lengthen](Self::adaptive_timeouts)
     /// the timeout on long links. Default: 15.
     pub election_ticks: u32,
-    /// The heartbeat interval, in ticks. Above 100 ms, it also makes pings rarer. Default: 3.
+    /// The heartbeat interval, in ticks. Default: 3.
     ///
     /// It must be less than `election_ticks`.
     pub heartbeat_ticks: u32,
+    /// The heartbeat interval of an idle cluster, and of a learner. Default: 1 s.
+    ///
+    /// Any request restores the usual interval. Without one, a member that fails silently is
+    /// noticed after three idle intervals. The value has no effect unless it is longer than the
+    /// usual interval, and [`adaptive_timeouts`](Self::adaptive_timeouts) is set.
+    pub idle_heartbeat: Duration,
     /// Whether the member adapts its timeouts and its in-flight windows to the measured round trips
     /// and rates. The election timeout in effect is then four times the round-trip time to a
     /// quorum, at least [`election_ticks`](Self::election_ticks), and otherwise at most 10 s.
@@ -300,6 +306,7 @@ impl Config {
             tick: Self::DEFAULT_TICK,
             election_ticks: 15,
             heartbeat_ticks: 3,
+            idle_heartbeat: Duration::from_secs(1),
             adaptive_timeouts: true,
             priority: Raft::DEFAULT_PRIORITY,
             request_timeout: Self::DEFAULT_REQUEST_TIMEOUT,

@@ -483,7 +483,7 @@ impl Driver {
             &mut self.requests.proposals,
             &mut self.machine.stamps.stamper,
         )?;
-        self.requests.reads.release(&self.machine.applier);
+        self.requests.reads.release(&self.cx, &self.machine.applier);
         Ok(())
     }
 
@@ -620,7 +620,7 @@ impl Driver {
         self.machine.restore(snapshot);
 
         self.requests.proposals.fail_covered_by_snapshot(last);
-        self.requests.reads.release(&self.machine.applier);
+        self.requests.reads.release(&self.cx, &self.machine.applier);
 
         // A snapshot that contains a whole database is replaced at once by one without it, which
         // saves disk space.

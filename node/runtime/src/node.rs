@@ -258,6 +258,24 @@ impl<S: StateMachine> Node<S> {
         self.read_with(options, read).await.map(|result| result.value)
     }
 
+    /// Reads a state that has every command that was acknowledged more than `max_staleness` before
+    /// the call.
+    ///
+    /// The read is local if this member has confirmed its state with a quorum within that time.
+    /// Otherwise it behaves like [`read`](Self::read), and so makes the next ones local. The bound
+    /// relies only on this member's clock, which may run 10% slow, and counts a suspension.
+    ///
+    /// # Errors
+    /// As for [`read`](Self::read), so a member that is cut off fails after `max_staleness`.
+    pub async fn read_bounded<R: Send + 'static>(
+        &self,
+        max_staleness: Duration,
+        read: impl FnOnce(&S) -> R + Send + 'static,
+    ) -> Result<R, Error> {
+        let options = ReadOptions::default().with_consistency(Consistency::Bounded(max_staleness));
+        self.read_with(options, read).await.map(|result| result.value)
+    }
+
     /// Waits until this member has applied `index`, then reads the local state. Pass the index of
     /// an [`Applied`] to read your own write on any member, without a round trip to a quorum.
     ///

@@ -12,4 +12,4 @@ pub use claim::{
     release_with_token, renew_with_token,
 };
 pub use error::ClaimError;
-pub use listing::{ListedClaim, WAITER_MARKER, find_claim, list_claims};
+pub use listing::{ListedClaim, WAITER_MARKER, find_claim, list_claims, wait_for_claim_end};

@@ -398,6 +398,10 @@ holm_raft_core::mutations! {
     BackupWaitsForNextEntry,
     /// `read_from` does not wait for its index.
     ReadIgnoresIndex,
+    /// A bounded read counts from the arrival of the last read index, and not from its request.
+    StalenessCountedFromResponse,
+    /// A bounded read is local for twice its bound.
+    StalenessBoundDoubled,
     /// A deduplicated proposal that is lost in transit waits for its timeout.
     KeyedProposalNotRetried,
     /// The pause before a retry ignores the caller's timeout.

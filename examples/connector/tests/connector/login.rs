@@ -59,6 +59,7 @@ async fn login_needs_approval_survives_failover_and_can_be_revoked() {
 
     let _ =
         cluster.node(2).propose(Command::Revoke { user: "<ada>".into(), by: None }).await.unwrap();
+    tokio::time::sleep(web::POLICY_STALENESS_MAX).await;
     browser.expect(&members[2], "GET /enter?app=wiki", "No policy allows").await;
     browser.expect(&members[2], "POST /logout", "").await;
     browser.expect(&members[2], "GET /", "Log in at member 3").await;

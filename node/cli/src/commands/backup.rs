@@ -1,11 +1,10 @@
 //! `holm backup`, `holm restore` and `holm inspect backup`.
 
-use super::client::{WHOLE_STATE_TIMEOUT, consistency_query};
+use super::client::WHOLE_STATE_TIMEOUT;
 use super::input::Input;
 use super::settings::{self, describe_data_dir};
 use super::topology::is_same_cluster;
 use super::{ClientArgs, Consistency, Failure, print, print_error, retained};
-use crate::client::ClientRequest;
 use crate::interrupt;
 use crate::progress::Spinner;
 use clap::Args;
@@ -84,9 +83,7 @@ Examples:
 pub(super) struct BackupArgs {
     /// Backup file to create, which must not exist; - for standard output, a directory for --rotate
     file: PathBuf,
-    /// Read consistency; local saves the contacted member's state, which may be stale, and needs no
-    /// quorum
-    #[arg(long, value_enum, default_value = "linearizable")]
+    #[command(flatten)]
     consistency: Consistency,
     /// Save the state after this log index, from a member's files instead of the running cluster
     #[arg(long, value_name = "INDEX", group = "from_files", conflicts_with = "consistency")]
@@ -143,7 +140,7 @@ pub(super) async fn backup(args: &BackupArgs) -> Result<(), Failure> {
         return rotate(args);
     }
 
-    let request = ClientRequest::get(format!("/v1/backup{}", consistency_query(args.consistency)));
+    let request = args.consistency.read("/v1/backup");
     let mut attempts = super::client::Download::new(&args.client_args, &request)?;
     check_target(&args.file)?;
     if args.file.as_os_str() == "-" {

@@ -5,7 +5,7 @@ mod outcome;
 
 use super::exit::record_write;
 use super::fence::Fence;
-use super::{Consistency, CounterAction, Endpoint, Failure, Output, print, table_cell};
+use super::{CounterAction, Endpoint, Failure, Output, print, table_cell};
 use crate::client::{
     Access, Client, ClientError, ClientRequest, ClientResponse, ErrorBody, Mode, Retry,
     percent_encode, random_key, tls_hint,
@@ -61,9 +61,7 @@ pub(super) async fn counter(
             fence.send(client_args, ClientRequest::add(name, *by, Some(random_key()))).await?
         }
         CounterAction::Get { name, consistency, .. } => {
-            let query = consistency_query(*consistency);
-            let request =
-                ClientRequest::get(format!("/v1/counters/{}{query}", percent_encode(name)));
+            let request = consistency.read(format!("/v1/counters/{}", percent_encode(name)));
             send_request(client_args, &request).await?
         }
         CounterAction::Delete { name, prefix, all } => {
@@ -258,15 +256,6 @@ fn parse_idempotency_key(text: &str) -> Result<String, String> {
         return Err(format!("use 1 to {IDEMPOTENCY_KEY_BYTES_MAX} visible ASCII characters"));
     }
     Ok(text.to_owned())
-}
-
-/// Returns the query string that selects a read consistency level. The default level needs none.
-pub(super) fn consistency_query(consistency: Consistency) -> &'static str {
-    match consistency {
-        Consistency::Linearizable => "",
-        Consistency::Lease => "?consistency=lease",
-        Consistency::Local => "?consistency=local",
-    }
 }
 
 #[derive(Args)]

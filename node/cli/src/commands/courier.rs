@@ -10,7 +10,7 @@ mod leftovers;
 mod policy;
 mod requests;
 
-use super::client::{consistency_query, fetch_json, send_request};
+use super::client::{fetch_json, send_request};
 use super::{
     ClientArgs, Consistency, Failure, Output, print, print_error, print_output, table_cell,
 };
@@ -58,8 +58,7 @@ pub(super) enum CourierAction {
         /// Output format
         #[arg(short, long, value_enum, default_value = "table")]
         output: Output,
-        /// Read consistency; local reads the contacted member's state, which may be stale
-        #[arg(long, value_enum, default_value = "linearizable")]
+        #[command(flatten)]
         consistency: Consistency,
     },
     /// Remove a courier, including its imported keys and responses
@@ -127,8 +126,7 @@ pub(super) async fn run(client_args: &ClientArgs, action: &CourierAction) -> Res
         CourierAction::Rekey { name, key } => policy::rekey(client_args, name, *key).await,
         CourierAction::Key(args) => print(format!("{}\n", args.read()?.public()).as_bytes()),
         CourierAction::List { output, consistency } => {
-            let request =
-                ClientRequest::get(format!("/v1/couriers{}", consistency_query(*consistency)));
+            let request = consistency.read("/v1/couriers");
             let list: CourierList = fetch_json(client_args, &request).await?;
             print_output(*output, &list, || table(&list.couriers))
         }

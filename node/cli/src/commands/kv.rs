@@ -9,7 +9,7 @@ mod listing;
 mod scan;
 mod watch;
 
-use super::client::{NOT_HOLM_ERROR, consistency_query, send_request};
+use super::client::{NOT_HOLM_ERROR, send_request};
 use super::fence::Fence;
 use super::input::{name_of, read_limited};
 use super::{ClientArgs, Consistency, Failure, Output, print, print_error, print_raw};
@@ -125,8 +125,7 @@ pub(super) enum KvAction {
         /// Read this backup file instead of the cluster
         #[arg(long, value_name = "FILE", conflicts_with = "consistency")]
         backup: Option<PathBuf>,
-        /// Read consistency; local reads the contacted member's state, which may be stale
-        #[arg(long, value_enum, default_value = "linearizable")]
+        #[command(flatten)]
         consistency: Consistency,
     },
     /// Delete a key, or all keys with a prefix
@@ -156,8 +155,7 @@ pub(super) enum KvAction {
         /// Output format; json prints one object per key, with the value in base64
         #[arg(short, long, value_enum, default_value = "table")]
         output: Output,
-        /// Read consistency; local reads the contacted member's state, which may be stale
-        #[arg(long, value_enum, default_value = "linearizable")]
+        #[command(flatten)]
         consistency: Consistency,
     },
     /// List keys, then print each change as it happens
@@ -187,8 +185,7 @@ pub(super) enum KvAction {
         /// Read this backup file instead of the cluster
         #[arg(long, value_name = "FILE", conflicts_with = "consistency")]
         backup: Option<PathBuf>,
-        /// Read consistency; local reads the contacted member's state, which may be stale
-        #[arg(long, value_enum, default_value = "linearizable")]
+        #[command(flatten)]
         consistency: Consistency,
     },
     /// Write the keys of an export, overwriting keys of the same name
@@ -252,8 +249,8 @@ pub(super) async fn run(
             print_ttl(client_args, courier, key, *consistency).await
         }
         KvAction::Get { key, revision, consistency, .. } => {
-            let path = format!("/v1/kv/{}{}", percent_encode(key), consistency_query(*consistency));
-            let request = with_courier(courier, ClientRequest::get(path));
+            let request = consistency.read(format!("/v1/kv/{}", percent_encode(key)));
+            let request = with_courier(courier, request);
             let response = send_request(client_args, &request).await?;
             if *revision { print_revision(&response) } else { print_raw(&response.body) }
         }

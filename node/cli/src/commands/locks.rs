@@ -7,7 +7,7 @@ use crate::client::{ClientRequest, percent_encode};
 use axum::http::StatusCode;
 use futures_util::future::join_all;
 use holm_server::terminal::align_columns;
-use read::{decode, read_claims, with_consistency};
+use read::{decode, read_claims};
 use serde::{Deserialize, Serialize};
 use std::net::IpAddr;
 use std::time::Duration;
@@ -27,8 +27,7 @@ pub(super) struct LocksArgs {
     /// List only locks whose names start with this prefix
     #[arg(default_value = "", hide_default_value = true)]
     prefix: String,
-    /// Read consistency; local reads the contacted member's state, which may be stale
-    #[arg(long, value_enum, default_value = "linearizable")]
+    #[command(flatten)]
     consistency: Consistency,
     /// Output format
     #[arg(short, long, value_enum, default_value = "table")]
@@ -87,7 +86,7 @@ async fn add_origins(client_args: &ClientArgs, request: &ClientRequest, locks: &
     let timeout = client_args.timeout.min(ORIGIN_TIMEOUT);
 
     // A member that is cut off would delay a linearizable read. One of 0.1.6 rejects the level.
-    let local = &with_consistency(request, Consistency::Local);
+    let local = &Consistency::LOCAL.name_in(&request.path);
     let ask = |endpoint| async move {
         let mut response = client.send(endpoint, local, timeout).await.ok()?;
         if response.status == StatusCode::BAD_REQUEST {

@@ -21,8 +21,7 @@ pub(super) enum RendezvousAction {
         /// Prefer members on this island
         #[arg(long, value_name = "NAME")]
         island: Option<String>,
-        /// Read consistency; local reads the contacted member's state, which may be stale
-        #[arg(long, value_enum, default_value = "linearizable")]
+        #[command(flatten)]
         consistency: Consistency,
         /// Output format
         #[arg(short, long, value_enum, default_value = "table")]

@@ -176,6 +176,11 @@ settings! {
         #[arg(value_name = "MS", value_parser = units::parse_ms)]
         #[serde(deserialize_with = "units::deserialize_ms")]
         heartbeat_ms: Option<u64>, in 1..=300_000 => heartbeat_ticks via to_ticks;
+        /// Heartbeat interval of an idle cluster, in milliseconds
+        #[arg(value_name = "MS", value_parser = units::parse_ms)]
+        #[serde(deserialize_with = "units::deserialize_ms")]
+        idle_heartbeat_ms: Option<u64>, in 1..=300_000
+            => idle_heartbeat via Duration::from_millis;
         /// Priority as leader, 0 to 100; the healthy voter with the highest one leads
         #[arg(value_name = "N")]
         priority: Option<u64>, in 0..=Config::PRIORITY_MAX as u64 => priority via to_priority;

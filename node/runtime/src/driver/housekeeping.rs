@@ -261,7 +261,7 @@ impl Driver {
 
         self.cx.publish_first_epoch();
         self.machine.restore(snapshot);
-        self.requests.reads.release(&self.machine.applier);
+        self.requests.reads.release(&self.cx, &self.machine.applier);
         Ok(())
     }
 }

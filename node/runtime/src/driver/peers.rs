@@ -8,6 +8,7 @@ pub(crate) mod overview_schedule;
 pub(crate) mod overviews;
 mod queries;
 pub(crate) mod removal_check;
+mod repetition;
 pub(crate) mod split_detector;
 pub(crate) mod witness;
 

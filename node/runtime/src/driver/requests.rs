@@ -104,7 +104,7 @@ impl Requests {
             self.membership.on_change_result(cx, number, changed);
         }
         for (number, index) in output.reads.drain(..) {
-            self.reads.on_read_index(applier, number, index);
+            self.reads.on_read_index(cx, applier, number, index);
         }
     }
 

@@ -43,6 +43,7 @@ pub struct ReadResult<R> {
 
 /// The consistency level of a read.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
 pub enum Consistency {
     /// The read sees every write that any member acknowledged before the call. Costs one round trip
     /// to a quorum (ReadIndex).
@@ -51,6 +52,10 @@ pub enum Consistency {
     /// Like `Linearizable`, but a leader with a valid lease skips the round trip. Relies on bounded
     /// clock drift.
     Lease,
+    /// The read sees every write that was acknowledged more than this time before the call. It is
+    /// local if this member has begun a linearizable read within that time, and applied its index.
+    /// Otherwise it is linearizable itself.
+    Bounded(Duration),
     /// The read sees this member's applied state, which may be arbitrarily stale.
     Local,
     /// The read waits until this member has applied the given index, then sees the local state.
@@ -169,8 +174,13 @@ impl Handle {
         let mode = match consistency {
             Consistency::Linearizable => ReadMode::ReadIndex,
             Consistency::Lease => ReadMode::Lease,
+            Consistency::Bounded(staleness_max)
+                if !self.system.is_confirmed_within(staleness_max) =>
+            {
+                ReadMode::ReadIndex
+            }
             // Index 0 is always applied, so the read needs no particular entry.
-            Consistency::Local => ReadMode::Local(Index(0)),
+            Consistency::Local | Consistency::Bounded(_) => ReadMode::Local(Index(0)),
             Consistency::From(index) => ReadMode::Local(index),
         };
         let is_local = matches!(mode, ReadMode::Local(_));

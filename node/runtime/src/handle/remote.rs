@@ -50,6 +50,8 @@ pub enum Request {
     Query {
         /// The client's cluster, once it is known.
         history: Option<HistoryId>,
+        /// How stale the answer may be. Without a bound, it is linearizable.
+        max_staleness: Option<Duration>,
         /// The encoded query.
         query: Bytes,
     },

@@ -22,7 +22,8 @@ pub struct Timeouts {
     /// The timeout rises immediately, to prevent needless elections. It loses only an eighth of any
     /// excess each second, because the delays may return. It doubles if an election times out after
     /// a successful pre-vote. For a learner that is connected to its leader, R is the round-trip
-    /// time to that leader, and the timeout is at least 3 s.
+    /// time to that leader. In an idle cluster, and on such a learner, the wait begins only after
+    /// three [idle intervals](crate::Config::idle_heartbeat) or a sign of a failure.
     ///
     /// Before an election, a member waits for this timeout plus a random time. The random time is
     /// at most half of this timeout, or the configured timeout if that is longer. Once all
@@ -30,7 +31,8 @@ pub struct Timeouts {
     /// timeouts.
     pub election_timeout_ms: u64,
     /// The heartbeat interval that this member requests from its leader, in milliseconds. It keeps
-    /// the configured ratio to the election timeout.
+    /// the configured ratio to the election timeout, except that a learner requests its idle
+    /// interval.
     ///
     /// The leader doubles the interval while a link below 1 Mbit/s is carrying data. It restarts
     /// the interval with a heartbeat at each quorum check, which is once per election timeout.

@@ -18,7 +18,8 @@
 //!                          │ (all in milliseconds) │ chosen leader, or 0 │ priority u8
 //!                          │ health u8 (1: can lead, 2: can only follow)
 //!                          │ optional: sync time │ a quorum's sync time
-//!                          │ optional: 1 u8 if the member has no callers │ ignored bytes
+//!                          │ optional: callers u8 (1: none)
+//!                          │ optional: idle heartbeat │ ignored bytes
 //! 17  report               │ 0 │ u64::MAX │ 1 u8 │ epoch │ Report (`holm_raft_core`)
 //! 18  call for the status  │ boot │ number
 //! 18  maintenance call     │ boot │ number │ request (postcard)
@@ -106,7 +107,7 @@ mod health {
     pub(super) const CAN_ONLY_FOLLOW: u8 = 2;
 }
 
-/// The last byte of an announcement with [`Callers::Absent`].
+/// The byte for the callers in an announcement with [`Callers::Absent`].
 const NO_CALLERS: u8 = 1;
 
 /// Whether proposals, reads or watches on a member may be waiting for commits.
@@ -595,8 +596,9 @@ fn encode_announcement(announcement: &Announcement, callers: Callers, buffer: &m
     {
         buffer.put_u64_le(own);
         buffer.put_u64_le(quorum);
-        if callers == Callers::Absent {
-            buffer.put_u8(NO_CALLERS);
+        buffer.put_u8(if callers == Callers::Absent { NO_CALLERS } else { 0 });
+        if let Some(millis) = announcement.idle_heartbeat_millis {
+            buffer.put_u64_le(millis);
         }
     }
 }
@@ -617,16 +619,17 @@ fn decode_announcement(mut buffer: Bytes) -> Option<ControlMessage> {
     announcement.can_lead = health == health::CAN_LEAD;
     announcement.can_follow = health != health::CANNOT_FOLLOW;
 
-    // The sync times and the callers are optional.
+    // The sync times, the callers and the idle interval are optional.
     let mut callers = Callers::Possible;
     if let Ok(own) = buffer.try_get_u64_le()
         && let Ok(quorum) = buffer.try_get_u64_le()
     {
         announcement.sync_millis = Some(own);
         announcement.quorum_sync_millis = Some(quorum);
-        if buffer.first() == Some(&NO_CALLERS) {
+        if buffer.try_get_u8() == Ok(NO_CALLERS) {
             callers = Callers::Absent;
         }
+        announcement.idle_heartbeat_millis = buffer.try_get_u64_le().ok();
     }
     Some(ControlMessage::Announcement(announcement, callers))
 }
@@ -801,13 +804,19 @@ mod tests {
         announcement.quorum_sync_millis = Some(800);
         let message = ControlMessage::Announcement(announcement, Callers::Possible);
         let with_sync_times = [&encoded(&[70])[..], &bytes(1, &[20, 800], b"")].concat();
-        assert_eq!(message.encode(), with_sync_times);
+        assert_eq!(message.encode(), [&with_sync_times[..], &[0]].concat());
         assert_eq!(ControlMessage::decode(with_sync_times.clone().into()), Ok(message));
 
         let message = ControlMessage::Announcement(announcement, Callers::Absent);
         let without_callers = [with_sync_times, vec![1]].concat();
         assert_eq!(message.encode(), without_callers);
-        assert_eq!(ControlMessage::decode(without_callers.into()), Ok(message));
+        assert_eq!(ControlMessage::decode(without_callers.clone().into()), Ok(message));
+
+        announcement.idle_heartbeat_millis = Some(1_000);
+        let message = ControlMessage::Announcement(announcement, Callers::Absent);
+        let with_idle_interval = [&without_callers[..], &1_000_u64.to_le_bytes()].concat();
+        assert_eq!(message.encode(), with_idle_interval);
+        assert_eq!(ControlMessage::decode(with_idle_interval.into()), Ok(message));
     }
 
     #[test]

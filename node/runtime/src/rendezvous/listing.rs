@@ -3,9 +3,14 @@
 
 use crate::handle::Handle;
 use crate::state::system::claims::Grant;
+use crate::state::system::{LogPosition, State};
 use holm_raft_core::LogTime;
 use serde::Serialize;
 use std::ops::Bound;
+use std::time::Duration;
+use tokio::time::timeout;
+
+const EXPIRY_CHECK_INTERVAL: Duration = Duration::from_millis(200);
 
 /// A claim in a listing.
 #[derive(Debug, Serialize)]
@@ -35,6 +40,19 @@ pub fn find_claim(node: &Handle, key: &str) -> Option<ListedClaim> {
         let grant = state.claims.get(key.as_bytes()).filter(|grant| applied.time.0 < grant.expires);
         grant.map(|grant| ListedClaim::new(key, grant, now))
     })
+}
+
+/// Waits until this member has applied the end of the claim on `key` that has the fencing `token`.
+pub async fn wait_for_claim_end(node: &Handle, key: &str, token: u64) {
+    // A token is the index of its grant, which a member that lags has yet to apply.
+    let has_ended = |state: &State, applied: LogPosition| {
+        let is_held = |grant: &Grant| grant.token == token && applied.time.0 < grant.expires;
+        let is_over = !state.claims.get(key.as_bytes()).is_some_and(is_held);
+        (is_over && applied.index.0 >= token).then_some(())
+    };
+
+    // An application's command can end the claim by its log time alone, and wakes nobody.
+    while timeout(EXPIRY_CHECK_INTERVAL, node.system.wait_for(has_ended)).await.is_err() {}
 }
 
 /// Follows a lock's name in the keys of the claims with which `holm lock` orders its waiters.

@@ -69,22 +69,18 @@ pub(crate) async fn transport_config(
             write_batch_bytes: limit::value(Limit::WriteBatchBytes, limits.write_batch_bytes),
             ..limits
         },
-        timing: transport_timing(config, env),
+        timing: transport_timing(env),
         relaying,
         seed,
         security: transport_security(config),
     })
 }
 
-/// The interval between pings, in heartbeats, if that is longer than the transport's default.
-const HEARTBEATS_PER_PING: u32 = 5;
-/// The longest such interval, which keeps a connection alive in NAT gateways.
-const PING_INTERVAL_MAX: Duration = Duration::from_secs(30);
 /// The interval between pings, and the timeout of a dial, in a test cluster that skips idle ticks.
 const TEST_CLUSTER_INTERVAL: Duration = Duration::from_secs(300);
 
-/// Returns the transport's timing, with fewer pings if the heartbeat interval is long.
-fn transport_timing(config: &Config, env: &Environment) -> transport::Timing {
+/// Returns the transport's timing.
+fn transport_timing(env: &Environment) -> transport::Timing {
     let mut timing = transport::Timing::default();
 
     // Every fault in a test cluster closes its connections, so no timer has to detect one.
@@ -92,16 +88,7 @@ fn transport_timing(config: &Config, env: &Environment) -> transport::Timing {
         timing.connect_timeout = TEST_CLUSTER_INTERVAL;
         timing.keepalive_interval = TEST_CLUSTER_INTERVAL;
         timing.keepalive_timeout = 2 * TEST_CLUSTER_INTERVAL;
-        return timing;
     }
-
-    let ticks = config.heartbeat_ticks.saturating_mul(HEARTBEATS_PER_PING);
-    let interval = config.tick.saturating_mul(ticks).min(PING_INTERVAL_MAX);
-
-    // The timeout grows as much as the interval, so that the margin for a response stays the same.
-    let extension = interval.saturating_sub(timing.keepalive_interval);
-    timing.keepalive_interval += extension;
-    timing.keepalive_timeout += extension;
     timing
 }
 

@@ -478,10 +478,10 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn idle_hour_sends_less_than_ten_seconds_of_ticks() {
+    async fn idle_hour_sends_less_than_a_minute_of_ticks() {
         let skipping = idle_packets(Cluster::builder(3), Duration::from_secs(3600)).await;
         let ticking =
-            idle_packets(Cluster::builder(3).tick_while_idle(), Duration::from_secs(10)).await;
+            idle_packets(Cluster::builder(3).tick_while_idle(), Duration::from_secs(60)).await;
         assert!(skipping < ticking, "{skipping} and {ticking} packets");
     }
 }

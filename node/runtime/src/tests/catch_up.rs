@@ -23,6 +23,9 @@ async fn start_transfer() -> Cluster<Store> {
     // A chunk is sent every 500 ms, which is longer than the election timeout.
     let mut cluster = Cluster::<Store>::start_with(3, |it| {
         (it.snapshot_chunk_bytes, it.snapshot_bytes_per_second) = (32 << 10, Some(64 << 10));
+
+        // A follower that lacks entries can be compared only with one that is never quiet.
+        it.idle_heartbeat = Duration::ZERO;
     })
     .await;
     cluster[3].shutdown().await;

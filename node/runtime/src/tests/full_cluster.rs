@@ -13,6 +13,9 @@ async fn start() -> Cluster<Store> {
     Cluster::start_with(3, |config| {
         config.segment_bytes = 64 << 10;
         config.command_bytes_max = 1 << 10;
+
+        // Entries wait in a full cluster, so it can be compared only with one that is never quiet.
+        config.idle_heartbeat = Duration::ZERO;
     })
     .await
 }

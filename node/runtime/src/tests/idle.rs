@@ -1,14 +1,15 @@
-//! Tests of what an idle member leaves out: wake-ups, and commit notifications without a caller.
+//! Tests of what an idle member leaves out: wake-ups, messages, commit notifications without a
+//! caller, and the round trip of a bounded read.
 
-use crate::Config;
 use crate::testing::{Cluster, Counter};
+use crate::{Config, Error};
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
 /// Half of the longest time for which a leader holds back a commit notification.
 const HALF_DELAY: Duration = Duration::from_millis(50);
 /// Members exchange their settings and routes for a while after their start.
-const SETTLING_TIME: Duration = Duration::from_secs(30);
+const SETTLING_TIME: Duration = Duration::from_secs(90);
 
 /// Returns a cluster without callers, whose heartbeats are too rare to carry a commit index soon.
 async fn quiet_cluster() -> Cluster<Counter> {
@@ -71,4 +72,49 @@ async fn first_read_gets_held_commit_at_once() {
 
     let read = timeout(HALF_DELAY / 2, cluster[second].read_from(applied.index, |sum| sum.0)).await;
     assert_eq!(read.unwrap().unwrap().value, 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn idle_follower_exchanges_a_heartbeat_a_second_and_little_else() {
+    const SECONDS: u64 = 1_200;
+    /// A heartbeat and its response have 170 bytes.
+    const BYTES_PER_SECOND_MAX: u64 = 185;
+
+    let cluster = Cluster::<Counter>::new(3).started().await;
+    let [_, follower, _] = cluster.leader_and_followers().await;
+    let bytes = || -> u64 {
+        let peers = cluster[follower].report().status.members;
+        peers.iter().map(|peer| peer.sent_bytes + peer.received_bytes).sum()
+    };
+
+    // A connector reads its policy now and then.
+    sleep(SETTLING_TIME).await;
+    let before = bytes();
+    for _ in 0..SECONDS / 20 {
+        cluster[follower].read_local(|_| ()).await.unwrap();
+        sleep(Duration::from_secs(20)).await;
+    }
+
+    let rate = (bytes() - before) / SECONDS;
+    assert!(rate <= BYTES_PER_SECOND_MAX, "{rate} bytes a second");
+}
+
+#[tokio::test(start_paused = true)]
+async fn bounded_read_is_local_until_its_confirmation_is_too_old() {
+    const BOUND: Duration = Duration::from_secs(10);
+
+    let cluster = Cluster::<Counter>::new(3).started().await;
+    let [leader, follower, _] = cluster.leader_and_followers().await;
+    let _ = cluster[leader].propose(1).await.unwrap();
+    let node = &cluster[follower];
+    assert_eq!(node.read_bounded(BOUND, |sum| sum.0).await, Ok(1));
+
+    cluster.isolate(follower);
+    sleep(BOUND * 8 / 10).await;
+    assert_eq!(node.read_bounded(BOUND, |sum| sum.0).await, Ok(1));
+
+    // The last tenth allows for a slow clock.
+    sleep(BOUND / 10).await;
+    let result = node.read_bounded(BOUND, |sum| sum.0).await;
+    assert!(matches!(result, Err(Error::Unavailable { .. })), "{result:?}");
 }

@@ -93,16 +93,3 @@ async fn stopping_leader_respects_priorities() {
         assert_eq!(cluster[other].status_now().leader, Some(preferred));
     }
 }
-
-#[tokio::test(start_paused = true)]
-async fn long_heartbeat_reduces_idle_traffic() {
-    let slow = |it: &mut crate::Config| (it.heartbeat_ticks, it.election_ticks) = (100, 300);
-    let cluster = Cluster::<Counter>::start_with(2, slow).await;
-    let bytes_after_interval = async || {
-        tokio::time::sleep(Duration::from_secs(30)).await;
-        cluster.network.received_bytes(1) + cluster.network.received_bytes(2)
-    };
-    let settled = bytes_after_interval().await;
-    let bytes_per_second = (bytes_after_interval().await - settled) / 30;
-    assert!(bytes_per_second < 210, "{bytes_per_second}");
-}

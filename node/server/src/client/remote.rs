@@ -197,11 +197,40 @@ impl<S: StateMachine> Remote<S> {
     where
         S: Queryable,
     {
+        self.send_query(None, query).await
+    }
+
+    /// Sends a query that sees every command that was acknowledged more than `max_staleness` before
+    /// the call. The member answers it as in
+    /// [`Node::read_bounded`](holm_runtime::Node::read_bounded), so most such queries cause no
+    /// traffic between the members.
+    ///
+    /// # Errors
+    /// As for [`query`](Self::query). A member of 0.1.6 rejects the query.
+    pub async fn query_bounded(
+        &self,
+        max_staleness: Duration,
+        query: S::Query,
+    ) -> Result<S::Answer, Error>
+    where
+        S: Queryable,
+    {
+        self.send_query(Some(max_staleness), query).await
+    }
+
+    async fn send_query(
+        &self,
+        max_staleness: Option<Duration>,
+        query: S::Query,
+    ) -> Result<S::Answer, Error>
+    where
+        S: Queryable,
+    {
         self.check_settings()?;
         let types = self.query_types.get_or_init(|| KnownTypes::new(Types::of_queries::<S>()));
         let call = Call::new::<S::Query>(&self.transport, types, S::STATE_VERSION, 0);
         let query = encode("a query", query)?;
-        let served = self.client.query(&call, query, self.timeout).await;
+        let served = self.client.query(&call, query, max_staleness, self.timeout).await;
         let served = served.map_err(|error| error.for_type(type_name::<S::Query>()))?;
 
         call.decode(&served.value).map_err(|cause| {

@@ -40,7 +40,8 @@ use std::time::Instant;
 const COMMAND_PARAMS: &[&str] =
     &["session", "sequence", "acknowledged", "state", "encoding", "timeout_ms"];
 const SESSION_PARAMS: &[&str] = &["cluster", "state", "encoding", "timeout_ms"];
-const QUERY_PARAMS: &[&str] = &["cluster", "state", "encoding", "running", "timeout_ms"];
+const QUERY_PARAMS: &[&str] =
+    &["cluster", "state", "encoding", "running", "max_staleness_ms", "timeout_ms"];
 /// Takes the place of a checksum while no query runs.
 const NO_QUERY: u64 = u64::MAX;
 
@@ -271,6 +272,7 @@ async fn query<S: StateMachine + Queryable>(
 
     let encoding = Encoding::parse(&params)?;
     let history = format::history(&params)?;
+    let max_staleness = params.max_staleness()?;
     let timeout = params.timeout()?;
     types.check(&input.headers)?;
     let layout = client_layout(&app, &input, encoding)?;
@@ -284,7 +286,8 @@ async fn query<S: StateMachine + Queryable>(
         running.store(NO_QUERY, Relaxed);
         answer
     };
-    let served = member::query(&node, history, timeout, read).await.map_err(errors::from_read)?;
+    let served = member::query(&node, history, max_staleness, timeout, read).await;
+    let served = served.map_err(errors::from_read)?;
     let answer = served.value.ok_or_else(|| errors::query_failed("`Queryable::query` panicked"))?;
 
     let served = Served { history: served.history, index: served.index, value: answer };

@@ -5,8 +5,9 @@
 //! forwarded.
 
 use super::guard::{Admitted, Buffered, guarded};
+use super::store::long_polls::may_wait_for_keys;
 use super::store::{changes, counters, keys};
-use super::{App, Gate, VALUE_BYTES_MAX, build_router, history, may_long_poll};
+use super::{App, Gate, VALUE_BYTES_MAX, build_router, history};
 use crate::http::headers::Header;
 use crate::member_thread::run_on;
 use crate::routing::{FORWARDED_BY, Location, Options, Points, SERVED_BY};
@@ -218,7 +219,7 @@ impl Dispatcher {
     /// Serves a request on this member, directly if the request type allows it and through the
     /// router otherwise.
     fn serve_locally(&self, mut request: Request) -> ResponseFuture {
-        if request.method() == Method::GET && may_long_poll(&request) {
+        if request.method() == Method::GET && may_wait_for_keys(&request) {
             return Box::pin(self.clone().long_poll(request));
         }
 

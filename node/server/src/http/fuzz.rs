@@ -20,9 +20,10 @@ use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::{Map, json};
 
 #[rustfmt::skip]
-const PARAMS: [&str; 20] = [
+const PARAMS: [&str; 22] = [
     "add", "after", "all", "allow", "at_least", "claim", "consistency", "expect", "island", "key",
-    "member", "of", "prefix", "since", "time_ms", "timeout_ms", "to", "token", "ttl_ms", "ttl_s",
+    "max_staleness_ms", "member", "of", "prefix", "since", "time_ms", "timeout_ms", "to", "token",
+    "ttl_ms", "ttl_s", "while_token",
 ];
 
 /// A recursive command, with a list whose elements take no bytes.

@@ -82,11 +82,31 @@ impl Query {
     }
 
     /// The query parameters that all read routes accept.
-    pub(super) const READ_PARAMS: [&str; 3] = ["consistency", "at_least", "timeout_ms"];
+    pub(super) const READ_PARAMS: [&str; 4] =
+        ["consistency", "at_least", "max_staleness_ms", "timeout_ms"];
 
-    /// Parses the read options from `consistency` (default: linearizable) or `at_least`, and
-    /// `timeout_ms`.
+    /// Parses the optional `max_staleness_ms` parameter, which excludes any other consistency.
+    pub(super) fn max_staleness(&self) -> Result<Option<Duration>, Problem> {
+        let Some(text) = self.get("max_staleness_ms") else { return Ok(None) };
+        if let Some(other) = ["consistency", "at_least"].iter().find(|it| self.get(it).is_some()) {
+            let detail = format!("max_staleness_ms can't be combined with {other}");
+            return Err(Problem::bad_request(detail, "use only one of them"));
+        }
+
+        let millis = text.parse().map_err(|_| {
+            let hint = "use whole milliseconds, such as 10000";
+            Problem::bad_request(format!("max_staleness_ms is `{text}`"), hint)
+        })?;
+        Ok(Some(Duration::from_millis(millis)))
+    }
+
+    /// Parses the read options from `consistency` (default: linearizable), `at_least` or
+    /// `max_staleness_ms`, and `timeout_ms`.
     pub(super) fn read_options(&self) -> Result<ReadOptions, Problem> {
+        if let Some(consistency) = self.max_staleness()?.map(Consistency::Bounded) {
+            return Ok(ReadOptions { consistency, timeout: self.timeout()? });
+        }
+
         let requested = self.0.get("consistency").map(String::as_str);
         let consistency = match (requested, self.0.get("at_least")) {
             (None | Some("local"), Some(text)) => Consistency::From(parse_at_least(text)?),
@@ -131,10 +151,19 @@ impl Query {
 
     /// Parses the optional `token` parameter, the fencing token of a claim.
     pub(super) fn token(&self) -> Result<Option<u64>, Problem> {
-        let Some(text) = self.0.get("token") else { return Ok(None) };
+        self.fencing_token("token")
+    }
+
+    /// Parses the optional `while_token` parameter, the claim for whose end a request waits.
+    pub(super) fn while_token(&self) -> Result<Option<u64>, Problem> {
+        self.fencing_token("while_token")
+    }
+
+    fn fencing_token(&self, name: &str) -> Result<Option<u64>, Problem> {
+        let Some(text) = self.0.get(name) else { return Ok(None) };
         text.parse().map(Some).map_err(|_| {
             let hint = "use the token returned by PUT /v1/claims/KEY";
-            Problem::bad_request(format!("token is `{text}`"), hint)
+            Problem::bad_request(format!("{name} is `{text}`"), hint)
         })
     }
 

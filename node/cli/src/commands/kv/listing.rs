@@ -2,8 +2,8 @@
 
 use super::scan::{Rounds, Spool};
 use super::with_courier;
-use crate::client::{ClientRequest, percent_encode};
-use crate::commands::client::{consistency_query, fetch_json, send_request};
+use crate::client::percent_encode;
+use crate::commands::client::{fetch_json, send_request};
 use crate::commands::courier::explain_empty_listing;
 use crate::commands::{ClientArgs, Consistency, Failure, Output, print, table_cell};
 use base64ct::{Base64, Encoding};
@@ -146,8 +146,8 @@ pub(super) async fn print_ttl(
 
     // Only the key's own route says whether the imported bundles have covered a missing key.
     if page.keys.is_empty() && courier.is_some() {
-        let path = format!("/v1/kv/{}{}", percent_encode(key), consistency_query(consistency));
-        send_request(client_args, &with_courier(courier, ClientRequest::get(path))).await?;
+        let request = consistency.read(format!("/v1/kv/{}", percent_encode(key)));
+        send_request(client_args, &with_courier(courier, request)).await?;
     }
 
     let missing =
@@ -177,8 +177,7 @@ async fn fetch(
     consistency: Consistency,
 ) -> Result<Changes, Failure> {
     // The path already has a query string, so the parameter is appended with `&`.
-    let consistency = consistency_query(consistency).replace('?', "&");
-    let request = ClientRequest::get(format!("{path}{consistency}"));
+    let request = consistency.read(path);
     fetch_json(client_args, &with_courier(courier, request)).await
 }
 

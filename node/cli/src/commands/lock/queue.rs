@@ -62,7 +62,7 @@ impl<'a> Queue<'a> {
         loop {
             let request = page_request(&self.prefix, places.last());
             let response =
-                read_claims(&self.args.client_args, &request, Consistency::Local).await?;
+                read_claims(&self.args.client_args, &request, Consistency::LOCAL).await?;
             let Some(page) = response.json::<Page>() else { return Ok(Vec::new()) };
 
             places.extend(page.claims);
@@ -82,6 +82,11 @@ impl<'a> Queue<'a> {
         }
 
         Ok(places)
+    }
+
+    /// Returns the time at which [`keep_place`](Self::keep_place) is due.
+    pub(super) const fn renew_at(&self) -> Duration {
+        self.renew_at
     }
 
     /// Takes or renews this contender's place, if that is due. Returns false if a request failed.

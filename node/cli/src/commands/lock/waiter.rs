@@ -1,13 +1,13 @@
 //! Waits for the lock of `holm lock`, also through an outage of the cluster.
 //!
-//! A waiter polls a member's local state, which causes no traffic between the members, but is stale
-//! if that member is cut off. It therefore fails only if the quorum has refused its claim, and
-//! keeps waiting only while a quorum confirms the member.
+//! A waiter long-polls a member's local state, which is stale if that member is cut off. It
+//! therefore fails only if the quorum has refused its claim, and keeps waiting only while a quorum
+//! confirms the member.
 
 use super::holder::{Lock, POLL_INTERVAL, now};
 use super::queue::Queue;
 use super::{EXIT_NOT_STARTED, LockArgs};
-use crate::client::{ClientRequest, percent_encode, tls_hint};
+use crate::client::{ClientRequest, ClientResponse, percent_encode, tls_hint};
 use crate::commands::client::{NOT_HOLM_ERROR, check_status};
 use crate::commands::locks::read::{decode, read_claims};
 use crate::commands::locks::{HeldLock, Page, page_request};
@@ -26,7 +26,7 @@ const POLL_DIVISOR: u32 = 4;
 const POLL_INTERVAL_MIN: Duration = Duration::from_millis(10);
 /// The time for which a free lock is left to the earlier waiters, which may have been killed.
 const TURN_TIMEOUT: Duration = Duration::from_secs(2);
-/// The time after which a waiter confirms that its member reaches a quorum.
+/// The time after which a waiter's member must confirm again that it reaches a quorum.
 const CONFIRMATION_INTERVAL: Duration = Duration::from_secs(5);
 /// The time for which an interrupted waiter awaits a response, which may grant it the lock.
 const LAST_RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -54,6 +54,11 @@ pub(super) async fn acquire(args: &LockArgs) -> Result<Lock<'_>, Failure> {
 /// Sleeps until the next read of a waiter for which nothing has changed `since` that time.
 async fn pause(since: Duration) {
     sleep(((now() - since) / POLL_DIVISOR).clamp(POLL_INTERVAL_MIN, POLL_INTERVAL)).await;
+}
+
+/// Returns the holder's fencing token in a response of `/v1/rendezvous`.
+fn holder_token(response: ClientResponse) -> Result<Option<u64>, Failure> {
+    Ok(decode::<Value>(response)?["holder"]["token"].as_u64())
 }
 
 pub(super) fn not_started(failure: Failure) -> Failure {
@@ -184,7 +189,7 @@ impl<'a> Waiter<'a> {
         let since = now();
         while !ahead.is_empty() {
             let request = page_request(name, None);
-            let page: Page = decode(read_claims(client_args, &request, Consistency::Local).await?)?;
+            let page: Page = decode(read_claims(client_args, &request, Consistency::LOCAL).await?)?;
             match page.claims.into_iter().find(|claim| claim.key == *name) {
                 Some(held) if is_confirmed && self.has_time() => return Ok(Turn::Other(held)),
                 // The holder may be stale, so the claim decides.
@@ -218,30 +223,53 @@ impl<'a> Waiter<'a> {
         is_limited || self.read_token().await.is_ok()
     }
 
-    /// Polls until the holder with `token` is gone, or the reads may be stale.
+    /// Waits until the holder with `token` is gone, or the reads may be stale.
     async fn wait_for_release(&mut self, token: u64) {
-        let since = now();
-        let mut confirmed_at = since;
+        let mut confirmed_at = now();
+        let since = confirmed_at;
         while self.has_time() && interrupt::received().is_none() && self.queue.keep_place().await {
-            pause(since).await;
-
-            if now() >= confirmed_at + CONFIRMATION_INTERVAL {
-                let Ok(true) = self.confirm_member().await else { return };
-                confirmed_at = now();
-            }
-            if self.read_token().await.ok().flatten() != Some(token) {
+            // The member may hold the request for longer than this waiter has time.
+            let until = self.queue.renew_at().min(self.deadline.unwrap_or(Duration::MAX));
+            let is_held = tokio::select! {
+                holder = self.next_token(token, &mut confirmed_at) => holder == Some(token),
+                () = sleep(until.saturating_sub(now())) => true,
+                () = interrupt::wait() => return,
+            };
+            if !is_held {
                 return;
             }
+
+            // A member that does not hold the request must not cause a busy loop.
+            pause(since).await;
         }
+    }
+
+    /// Returns the holder's fencing token once it is no longer `token`, or after some seconds.
+    /// Returns `None` if there is no holder, or no member with a quorum has responded.
+    async fn next_token(&self, token: u64, confirmed_at: &mut Duration) -> Option<u64> {
+        let path = format!("{}?while_token={token}", self.holder_path());
+        let request = Consistency::bounded(CONFIRMATION_INTERVAL).read(path);
+        let response = self.args.client_args.long_poll(&request).await.ok()?;
+        if response.status != StatusCode::BAD_REQUEST {
+            return holder_token(response).ok()?;
+        }
+
+        // A member of 0.1.6 can't wait, and is polled instead.
+        if now() >= *confirmed_at + CONFIRMATION_INTERVAL {
+            self.confirm_member().await.ok().filter(|is_confirmed| *is_confirmed)?;
+            *confirmed_at = now();
+        }
+        self.read_token().await.ok()?
+    }
+
+    fn holder_path(&self) -> String {
+        format!("/v1/rendezvous/{}", percent_encode(&self.args.name))
     }
 
     /// Returns the holder's fencing token from a member's local state, which needs no quorum.
     async fn read_token(&self) -> Result<Option<u64>, Failure> {
-        let path = format!("/v1/rendezvous/{}", percent_encode(&self.args.name));
-        let request = ClientRequest::get(path);
-        let response = read_claims(&self.args.client_args, &request, Consistency::Local).await?;
-        let body: Value = decode(response)?;
-        Ok(body["holder"]["token"].as_u64())
+        let request = ClientRequest::get(self.holder_path());
+        holder_token(read_claims(&self.args.client_args, &request, Consistency::LOCAL).await?)
     }
 
     fn has_time(&self) -> bool {

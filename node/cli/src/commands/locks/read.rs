@@ -5,7 +5,6 @@
 
 use crate::client::{ClientRequest, ClientResponse};
 use crate::commands::client::{NOT_HOLM_ERROR, check_status, send_request};
-use crate::commands::kv::with_param;
 use crate::commands::{ClientArgs, Consistency, Failure};
 use axum::http::StatusCode;
 use serde::de::DeserializeOwned;
@@ -16,13 +15,13 @@ pub(in crate::commands) async fn read_claims(
     request: &ClientRequest,
     consistency: Consistency,
 ) -> Result<ClientResponse, Failure> {
-    let response = client_args.send(&with_consistency(request, consistency)).await?;
+    let response = client_args.send(&consistency.name_in(&request.path)).await?;
     if response.status != StatusCode::BAD_REQUEST {
         return Ok(response);
     }
 
     // A linearizable read makes the local state current, and the next request goes to that member.
-    if consistency != Consistency::Local {
+    if consistency != Consistency::LOCAL {
         send_request(client_args, &ClientRequest::get("/v1/members")).await?;
     }
     client_args.send(request).await
@@ -33,15 +32,6 @@ pub(in crate::commands) fn decode<T: DeserializeOwned>(
     response: ClientResponse,
 ) -> Result<T, Failure> {
     Ok(check_status(response)?.json().ok_or(NOT_HOLM_ERROR)?)
-}
-
-pub(super) fn with_consistency(request: &ClientRequest, consistency: Consistency) -> ClientRequest {
-    let level = match consistency {
-        Consistency::Linearizable => "linearizable",
-        Consistency::Lease => "lease",
-        Consistency::Local => "local",
-    };
-    with_param(ClientRequest::get(request.path.clone()), "consistency", Some(level))
 }
 
 #[cfg(test)]
@@ -71,18 +61,18 @@ mod tests {
     #[tokio::test]
     async fn older_member_is_read_only_after_a_quorum_has_confirmed_it() {
         let first = "/v1/claims?consistency=linearizable";
-        let (is_ok, targets) = read(&[Member(400), Json("{}")], Consistency::Linearizable).await;
+        let (is_ok, targets) = read(&[Member(400), Json("{}")], Consistency::LINEARIZABLE).await;
         assert!(is_ok);
         assert_eq!(targets, [first, "/v1/members", "/v1/claims"]);
 
-        let (is_ok, targets) = read(&[Member(400), Member(403)], Consistency::Linearizable).await;
+        let (is_ok, targets) = read(&[Member(400), Member(403)], Consistency::LINEARIZABLE).await;
         assert!(!is_ok);
         assert_eq!(targets, [first, "/v1/members"]);
     }
 
     #[tokio::test]
     async fn local_read_of_older_member_needs_no_quorum() {
-        let (is_ok, targets) = read(&[Member(400), Json("{}")], Consistency::Local).await;
+        let (is_ok, targets) = read(&[Member(400), Json("{}")], Consistency::LOCAL).await;
         assert!(is_ok);
         assert_eq!(targets, ["/v1/claims?consistency=local", "/v1/claims"]);
     }

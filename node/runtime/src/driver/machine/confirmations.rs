@@ -37,6 +37,7 @@ impl Confirmations {
             }
             self.request = None;
             cx.system.confirm_current(started_ms);
+            cx.system.record_read_index(started_ms);
             cx.schedule.wake_next_tick();
         }
 

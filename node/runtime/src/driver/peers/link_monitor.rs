@@ -2,6 +2,7 @@
 //! from them. Also announces this member's timeouts and priority to its peers, and publishes the
 //! timeouts in effect to the node's handles.
 
+use super::repetition::Repetition;
 use crate::config::Config;
 use crate::config::time::millis;
 use crate::driver::context::Context;
@@ -17,9 +18,6 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// The number of ticks between two updates of the published timeouts.
 const PUBLISH_TICKS: u64 = 10;
-/// The bounds of the pause before an announcement is repeated, in case it was lost, in ticks.
-const REPEAT_TICKS_MIN: u64 = 100;
-const REPEAT_TICKS_MAX: u64 = 6_400;
 /// The shortest timeout of one attempt of a read or a membership request, in milliseconds.
 const ATTEMPT_MS_MIN: u64 = 500;
 /// The number of attempts for which the default request timeout leaves time.
@@ -37,6 +35,7 @@ const SYNC_UPDATES_PER_TIMEOUT: u64 = 2;
 pub(crate) struct LinkMonitor {
     links: BTreeMap<NodeId, PeerLink>,
     sent: BTreeMap<NodeId, SentAnnouncement>,
+    repetition: Repetition,
     /// The peers that this member has ever told of a problem, or as a voter of its slow disk.
     alarmed: BTreeSet<NodeId>,
     /// The latest tick at which data was in transit to or from a responsive peer.
@@ -50,12 +49,18 @@ pub(crate) struct LinkMonitor {
 struct SentAnnouncement {
     announcement: Announcement,
     callers: Callers,
-    /// The tick at which the announcement was sent, and the pause until it is repeated.
+    /// The tick at which the announcement was sent.
     sent_at: u64,
-    pause_ticks: u64,
 }
 
 impl SentAnnouncement {
+    /// Whether the peer needs no update.
+    fn is_current(&self, cx: &Context, current: Announcement, callers: Callers) -> bool {
+        is_similar(self.announcement, current)
+            && self.callers == callers
+            && !self.needs_new_sync_times(cx, current)
+    }
+
     /// Whether the sync times are due for an update. On a busy disk, they change at every tick.
     fn needs_new_sync_times(&self, cx: &Context, current: Announcement) -> bool {
         let tick_ms = millis(cx.config.tick);
@@ -82,10 +87,14 @@ impl LinkMonitor {
         monitor
     }
 
-    /// Passes the priority and the choice of adaptive timeouts to a new Raft core.
+    /// Passes the priority, the idle interval and the choice of adaptive timeouts to a new Raft
+    /// core.
     pub(crate) fn apply_config(cx: &mut Context) {
         cx.raft.step(Input::SetPriority(cx.config.priority));
         bug!(PriorityNotApplied => cx.raft.step(Input::SetPriority(0)));
+
+        let ticks = cx.config.idle_heartbeat.as_nanos() / cx.config.tick.as_nanos();
+        cx.raft.step(Input::SetIdleHeartbeat { ticks: u32::try_from(ticks).unwrap_or(u32::MAX) });
 
         if cx.config.adaptive_timeouts {
             cx.raft.step(Input::AdaptToLinks(Switch::On));
@@ -130,7 +139,7 @@ impl LinkMonitor {
     /// Records a proposal, a read or a waiting watch. The first one is announced at once, because
     /// it may wait for a commit notification that the leader holds back.
     pub(crate) fn on_caller(&mut self, cx: &Context) {
-        let is_first = self.callers(cx) == Callers::Absent;
+        let is_first = self.callers.announced(cx) == Callers::Absent;
         self.callers.on_caller(cx);
         if is_first {
             self.announce(cx);
@@ -177,7 +186,7 @@ impl LinkMonitor {
         bug!(AnnouncedOnEveryTick => self.sent.clear());
         bug!(FollowersAnnounceNothing => if !cx.is_leader() { return });
         let announcement = cx.announcement();
-        let callers = self.callers(cx);
+        let callers = self.callers.announced(cx);
         let configuration = cx.raft.configuration();
         let leader = cx.raft.leader();
         let tells_voters = leader.is_none() || configuration.is_voter(cx.me);
@@ -195,26 +204,18 @@ impl LinkMonitor {
         let members = voters.chain(leader).map(|member| member.node);
         let recipients = members.chain(learners).chain(candidates).chain(alarmed);
 
-        // A peer that has forgotten the announcement assumes health, so a problem is repeated
-        // often.
-        let pause_ticks_max =
-            if announcement.can_follow { REPEAT_TICKS_MAX } else { REPEAT_TICKS_MIN };
+        let now_ms = cx.uptime_ms();
+        let repeats = self.repetition.take_turn(cx.transport.link_changes(), now_ms);
+        let recipients: BTreeSet<_> =
+            recipients.filter(|node| self.links.contains_key(node)).collect();
 
-        for node in recipients.filter(|node| self.links.contains_key(node)) {
-            // An unchanged announcement is repeated with exponential backoff, in case it was lost.
-            let pause_ticks = match self.sent.get(&node) {
-                Some(sent)
-                    if is_similar(sent.announcement, announcement)
-                        && sent.callers == callers
-                        && !sent.needs_new_sync_times(cx, announcement) =>
-                {
-                    if !cx.schedule.has_reached(sent.sent_at + sent.pause_ticks) {
-                        continue;
-                    }
-                    (sent.pause_ticks * 2).min(pause_ticks_max)
-                }
-                _ => REPEAT_TICKS_MIN,
-            };
+        for node in recipients {
+            if !self.sent.get(&node).is_some_and(|sent| sent.is_current(cx, announcement, callers))
+            {
+                self.repetition.restart(now_ms);
+            } else if !repeats {
+                continue;
+            }
 
             let message = ControlMessage::Announcement(announcement, callers).encode();
             if cx.transport.send_urgent_control(node, message).is_err() {
@@ -227,10 +228,7 @@ impl LinkMonitor {
             }
 
             probe::emit(|| Probe::Periodic(Periodic::Announcement(node)));
-            let sent_at = cx.ticks();
-            cx.schedule.wake_at(sent_at + pause_ticks);
-            self.sent
-                .insert(node, SentAnnouncement { announcement, callers, sent_at, pause_ticks });
+            self.sent.insert(node, SentAnnouncement { announcement, callers, sent_at: cx.ticks() });
         }
     }
 

@@ -1,6 +1,6 @@
 //! Decides when the leader sends each member an overview of all members' progress. The overview
-//! grows with the cluster, so its rate is limited, and an unchanged overview is repeated ever more
-//! rarely. Time is counted in *slots*, the shortest interval between two overviews.
+//! grows with the cluster, so its rate is limited, and an unchanged overview is sent only on
+//! request. Time is counted in *slots*, the shortest interval between two overviews.
 
 use crate::messages::control::Overview;
 use holm_raft_core::probe::{self, Periodic, Probe};
@@ -14,8 +14,6 @@ const LEARNER_BYTES_PER_SLOT: u64 = 25;
 const VOTER_BYTES_PER_SLOT: u64 = 200;
 /// The size of an overview's header, and of each member's row: two 64-bit numbers.
 const ROW_BYTES: u64 = 16;
-/// The number of times that the pause doubles while the overview stays the same.
-const DOUBLINGS_MAX: u32 = 4;
 /// The number of slots in which a member gets every overview after it has connected.
 const BURST_SLOTS: u64 = 20;
 /// The shortest pause between two overviews on a congested path, in slots.
@@ -28,8 +26,6 @@ pub(crate) struct OverviewSchedule {
     /// The slot in which the overview last changed.
     changed_at: u64,
     recipients: BTreeMap<NodeId, Recipient>,
-    /// The doublings beyond `DOUBLINGS_MAX` that a long heartbeat interval allows.
-    extra_doublings: u32,
     /// The earliest slot in which a member is due, as long as the overview stays the same.
     next_due_slot: Option<u64>,
 }
@@ -38,8 +34,6 @@ pub(crate) struct OverviewSchedule {
 struct Recipient {
     /// The slot of the last overview to this member.
     sent_at: Option<u64>,
-    /// The number of times that the pause has doubled.
-    doublings: u32,
     /// The slot until which the member gets every overview.
     burst_until: u64,
     /// The latest slot in which the path to the member was congested.
@@ -47,19 +41,22 @@ struct Recipient {
 }
 
 impl OverviewSchedule {
-    /// Scales the longest pause with a heartbeat interval that is longer than a slot.
-    pub(crate) fn set_heartbeat_ticks(&mut self, ticks: u32) {
-        self.extra_doublings = (u64::from(ticks) / SLOT_TICKS).max(1).ilog2();
-    }
-
-    /// Records the overview of this slot, and forgets the members that it no longer lists.
-    pub(crate) fn update(&mut self, overview: &Overview, slot: u64) {
+    /// Records the overview of this slot, and forgets the members that it no longer lists. Returns
+    /// whether the overview has changed.
+    pub(crate) fn update(&mut self, overview: &Overview, slot: u64) -> bool {
         self.next_due_slot = None;
-        if self.latest != *overview {
+        let has_changed = self.latest != *overview;
+        if has_changed {
             self.latest = overview.clone();
             self.changed_at = slot;
             self.recipients.retain(|node, _| overview.matched.contains_key(node));
         }
+        has_changed
+    }
+
+    /// Sends every member the latest overview once more.
+    pub(crate) const fn repeat(&mut self, slot: u64) {
+        self.changed_at = slot;
     }
 
     pub(crate) const fn next_due_slot(&self) -> Option<u64> {
@@ -87,33 +84,27 @@ impl OverviewSchedule {
         let rows_with_header = 1 + self.latest.matched.len() as u64;
         let bytes = ROW_BYTES * rows_with_header;
 
-        // An unchanged overview is repeated with exponential backoff.
-        let mut has_changed = recipient.sent_at.is_none_or(|sent_at| sent_at < self.changed_at);
-        bug!(ChangedOverviewDelayed => has_changed = false);
-        let doublings_max = DOUBLINGS_MAX + self.extra_doublings;
-        let doublings = if has_changed { 0 } else { (recipient.doublings + 1).min(doublings_max) };
-        let shortest_pause = bytes.div_ceil(budget);
-        let mut pause = shortest_pause << doublings;
+        let mut pause = bytes.div_ceil(budget);
 
         // Overviews share a queue with the entries, and under a light load they outweigh them.
         if recipient.congested_at == Some(slot) {
             pause = pause.max(CONGESTED_PAUSE_SLOTS);
         }
 
+        let mut has_changed = recipient.sent_at.is_none_or(|sent_at| sent_at < self.changed_at);
+        bug!(ChangedOverviewDelayed => has_changed = recipient.sent_at.is_none());
+        let earliest_slot = recipient.sent_at.map_or(slot, |sent_at| sent_at + pause);
+
         // A member that has just connected gets every overview, until `burst_until`.
-        let is_due = slot < recipient.burst_until
-            || recipient.sent_at.is_none_or(|sent_at| slot >= sent_at + pause);
+        let is_due = slot < recipient.burst_until || (has_changed && slot >= earliest_slot);
         if is_due {
             probe::emit(|| Probe::Periodic(Periodic::Overview(node)));
             recipient.sent_at = Some(slot);
-            recipient.doublings = doublings;
-            pause = shortest_pause << (doublings + 1).min(doublings_max);
         }
 
-        let is_in_burst = slot + 1 < recipient.burst_until;
-        let due_slot =
-            if is_in_burst { slot + 1 } else { recipient.sent_at.unwrap_or(slot) + pause };
-        self.next_due_slot = Some(self.next_due_slot.map_or(due_slot, |other| other.min(due_slot)));
+        let if_in_burst = Some(slot + 1).filter(|next| *next < recipient.burst_until);
+        let due_slot = if_in_burst.or((has_changed && !is_due).then_some(earliest_slot));
+        self.next_due_slot = self.next_due_slot.into_iter().chain(due_slot).min();
         is_due
     }
 }
@@ -137,8 +128,8 @@ mod tests {
 
     #[test]
     fn idle_or_large_cluster_sends_few_overviews() {
-        assert_eq!([1, 0].map(|entries| sent(3, MemberRole::Voter, entries)), [1_000, 65]);
-        assert_eq!([1, 0].map(|entries| sent(63, MemberRole::Learner, entries)), [25, 4]);
+        assert_eq!([1, 0].map(|entries| sent(3, MemberRole::Voter, entries)), [1_000, 1]);
+        assert_eq!([1, 0].map(|entries| sent(63, MemberRole::Learner, entries)), [25, 1]);
     }
 
     #[test]

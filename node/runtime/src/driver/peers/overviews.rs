@@ -1,7 +1,8 @@
-//! Only the leader knows the members' progress. It broadcasts an overview periodically, so that a
-//! client that reaches any one member can see the whole cluster.
+//! Only the leader knows the members' progress. It broadcasts an overview after each change, so
+//! that a client that reaches any one member can see the whole cluster.
 
 use super::overview_schedule::{OverviewSchedule, SLOT_TICKS};
+use super::repetition::Repetition;
 use crate::driver::context::Context;
 use crate::driver::context::schedule::RateLimit;
 use crate::driver::log::rollbacks::overview_for;
@@ -14,6 +15,7 @@ pub(crate) struct Overviews {
     /// The sender and the content of the last overview.
     received: (NodeId, Overview),
     schedule: OverviewSchedule,
+    repetition: Repetition,
     rate: RateLimit,
 }
 
@@ -43,8 +45,11 @@ impl Overviews {
         let overview = leader_overview(cx, &cx.raft.status());
         let slot = cx.ticks() / SLOT_TICKS;
         let schedule = &mut self.schedule;
-        schedule.set_heartbeat_ticks(cx.config.heartbeat_ticks);
-        schedule.update(&overview, slot);
+        if schedule.update(&overview, slot) {
+            self.repetition.restart(cx.uptime_ms());
+        } else if self.repetition.take_turn(cx.transport.link_changes(), cx.uptime_ms()) {
+            schedule.repeat(slot);
+        }
 
         for (member, role) in cx.raft.configuration().members() {
             let node = member.id.node;

@@ -15,6 +15,9 @@ use std::collections::{BTreeMap, BTreeSet};
 const DELAY_MS_MAX: u64 = 100;
 /// The time for which a member counts as having callers after its last request or watch.
 const CALLER_MS: u64 = 2_000;
+/// The time for which it announces them beyond that. Each change costs a message to every voter,
+/// which occasional local reads must not cause.
+const ANNOUNCEMENT_DELAY_MS: u64 = 60_000;
 
 /// A leader's notifications that have not been sent.
 #[derive(Default)]
@@ -97,17 +100,27 @@ impl CommitNotifications {
 /// A member's record of its own callers.
 #[derive(Default)]
 pub(crate) struct CallerMonitor {
-    /// The uptime until which the member counts as having callers.
-    present_until_ms: u64,
+    /// The uptime at the latest proposal, read or waiting watch.
+    latest_ms: Option<u64>,
 }
 
 impl CallerMonitor {
     /// Records a proposal, a read or a waiting watch.
     pub(crate) fn on_caller(&mut self, cx: &Context) {
-        self.present_until_ms = cx.uptime_ms() + CALLER_MS;
+        self.latest_ms = Some(cx.uptime_ms());
     }
 
     pub(crate) fn callers(&self, cx: &Context) -> Callers {
-        if cx.uptime_ms() < self.present_until_ms { Callers::Possible } else { Callers::Absent }
+        self.within(cx, CALLER_MS)
+    }
+
+    /// Returns what this member tells its peers.
+    pub(crate) fn announced(&self, cx: &Context) -> Callers {
+        self.within(cx, CALLER_MS + ANNOUNCEMENT_DELAY_MS)
+    }
+
+    fn within(&self, cx: &Context, period_ms: u64) -> Callers {
+        let is_recent = self.latest_ms.is_some_and(|latest| cx.uptime_ms() < latest + period_ms);
+        if is_recent { Callers::Possible } else { Callers::Absent }
     }
 }

@@ -3,6 +3,7 @@
 use crate::driver::context::Context;
 use crate::driver::machine::applier_handle::ApplierHandle;
 use crate::state::reply::{ReadAttempt, RequestError};
+use crate::state::system::SharedState;
 use holm_raft_core::{Index, Input, RequestNumber, bug};
 use std::collections::BTreeMap;
 use tokio::time::Instant;
@@ -19,12 +20,20 @@ pub(crate) enum ReadMode {
     Local(Index),
 }
 
+/// Reads that wait for the same event.
+#[derive(Default)]
+struct Group {
+    reads: Vec<ReadAttempt>,
+    /// The clock's reading when ReadIndex was requested for them. A lease relies on other clocks.
+    requested_at_ms: Option<u64>,
+}
+
 #[derive(Default)]
 pub(crate) struct Reads {
     /// The groups that wait for their read index.
-    unconfirmed: BTreeMap<RequestNumber, Vec<ReadAttempt>>,
+    unconfirmed: BTreeMap<RequestNumber, Group>,
     /// The reads that wait for an index to be sent to the applier.
-    confirmed: BTreeMap<Index, Vec<ReadAttempt>>,
+    confirmed: BTreeMap<Index, Group>,
     /// The number of reads in both maps.
     count: usize,
 }
@@ -49,23 +58,26 @@ impl Reads {
     ) {
         if let ReadMode::Local(from) = mode {
             bug!(ReadIgnoresIndex => return applier.read(group));
-            return self.serve_at(applier, from.max(applier.read_floor()), group);
+            let group = Group { reads: group, requested_at_ms: None };
+            return self.serve_at(cx, applier, from.max(applier.read_floor()), group);
         }
         bug!(ReadAtTheOwnCommit => return applier.read(group));
 
         self.count += group.len();
         // A retry still gets a new request, so that the mutation breaks safety and not liveness.
         bug!(ReadJoinsRequestedGroup => if let Some(mut last) = self.unconfirmed.last_entry()
-            && (group[0].deadline - last.get()[0].deadline).as_millis() < 400
+            && (group[0].deadline - last.get().reads[0].deadline).as_millis() < 400
         {
-            return last.get_mut().extend(group);
+            return last.get_mut().reads.extend(group);
         });
 
         let number = cx.next_request_number();
-        self.unconfirmed.insert(number, group);
+        let now = cx.env.clock.now();
+        let requested_at_ms = (mode == ReadMode::ReadIndex).then_some(now);
+        self.unconfirmed.insert(number, Group { reads: group, requested_at_ms });
         bug!(ReadSometimesLost => if cx.env.entropy.draw().is_multiple_of(50) { return });
         cx.raft.step(match mode {
-            ReadMode::Lease => Input::ReadByLease { number, now: cx.env.clock.now() },
+            ReadMode::Lease => Input::ReadByLease { number, now },
             _ => Input::Read { number },
         });
     }
@@ -74,50 +86,64 @@ impl Reads {
     /// fails if `index` is `None`.
     pub(super) fn on_read_index(
         &mut self,
+        cx: &Context,
         applier: &ApplierHandle,
         number: RequestNumber,
         index: Option<Index>,
     ) {
         let Some(group) = self.unconfirmed.remove(&number) else { return };
-        self.count -= group.len();
+        self.count -= group.reads.len();
         match index {
-            Some(index) => self.serve_at(applier, index, group),
-            None => ReadAttempt::fail_all(group, RequestError::Refused),
+            Some(index) => self.serve_at(cx, applier, index, group),
+            None => ReadAttempt::fail_all(group.reads, RequestError::Refused),
         }
     }
 
-    fn serve_at(&mut self, applier: &ApplierHandle, index: Index, group: Vec<ReadAttempt>) {
+    fn serve_at(&mut self, cx: &Context, applier: &ApplierHandle, index: Index, group: Group) {
         if index <= applier.sent() {
-            applier.read(group);
-        } else {
-            self.count += group.len();
-            self.confirmed.entry(index).or_default().extend(group);
+            return group.serve(&cx.system, applier);
         }
+
+        self.count += group.reads.len();
+        let waiting = self.confirmed.entry(index).or_default();
+        waiting.reads.extend(group.reads);
+        waiting.requested_at_ms = waiting.requested_at_ms.max(group.requested_at_ms);
     }
 
     /// Passes waiting reads to the applier task, once the entry at their read index has been sent
     /// to that task. The applier works in order, so it serves each read after applying that entry.
-    pub(crate) fn release(&mut self, applier: &ApplierHandle) {
+    pub(crate) fn release(&mut self, cx: &Context, applier: &ApplierHandle) {
         while let Some(first) = self.confirmed.first_entry()
             && *first.key() <= applier.sent()
         {
-            self.count -= first.get().len();
-            applier.read(first.remove());
+            self.count -= first.get().reads.len();
+            first.remove().serve(&cx.system, applier);
         }
     }
 
     /// Fails and removes the reads whose caller has timed out or disconnected. Returns the request
     /// numbers that the Raft core can forget.
     pub(super) fn expire(&mut self, now: Instant) -> Vec<RequestNumber> {
-        for group in self.unconfirmed.values_mut().chain(self.confirmed.values_mut()) {
+        let groups = self.unconfirmed.values_mut().chain(self.confirmed.values_mut());
+        for group in groups.map(|group| &mut group.reads) {
             let count = group.len();
             let expired = group.extract_if(.., |read| read.deadline < now || read.is_abandoned());
             ReadAttempt::fail_all(expired, RequestError::Refused);
             self.count -= count - group.len();
         }
 
-        self.confirmed.retain(|_, group| !group.is_empty());
-        let empty = self.unconfirmed.extract_if(.., |_, group| group.is_empty());
+        self.confirmed.retain(|_, group| !group.reads.is_empty());
+        let empty = self.unconfirmed.extract_if(.., |_, group| group.reads.is_empty());
         empty.map(|(number, _)| number).collect()
+    }
+}
+
+impl Group {
+    /// Passes the reads to an applier that has been sent their index. Later reads follow them.
+    fn serve(self, system: &SharedState, applier: &ApplierHandle) {
+        if let Some(requested_at_ms) = self.requested_at_ms {
+            system.record_read_index(requested_at_ms);
+        }
+        applier.read(self.reads);
     }
 }

@@ -93,9 +93,10 @@ impl RemoteClient {
         &self,
         transport: &impl Transport,
         query: Bytes,
+        max_staleness: Option<Duration>,
         timeout: Duration,
     ) -> Result<Served, Error> {
-        let request = Request::Query { history: self.history(), query };
+        let request = Request::Query { history: self.history(), max_staleness, query };
         let served = self.send(transport, request, &Deadline::new(timeout)).await?;
         self.bind_to(served.history)?;
         Ok(served)

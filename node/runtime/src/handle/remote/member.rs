@@ -6,7 +6,7 @@ use super::{
 };
 use crate::StateMachine;
 use crate::cluster::error::Error;
-use crate::handle::read::ReadOptions;
+use crate::handle::read::{Consistency, ReadOptions};
 use crate::handle::writes::submit::{DedupSource, Write};
 use crate::handle::{Deadline, Handle, Node, ProposeOptions};
 use crate::messages::identity::MachineName;
@@ -63,15 +63,18 @@ pub async fn propose<S: StateMachine>(
     Ok(Served { history, index: applied.index, value: applied.reply })
 }
 
-/// Performs a linearizable read, if this member continues the `expected` history.
+/// Performs a read, if this member continues the `expected` history. Without `max_staleness`, it
+/// is linearizable.
 pub async fn query<S: StateMachine, R: Send + 'static>(
     node: &Node<S>,
     expected: Option<HistoryId>,
+    max_staleness: Option<Duration>,
     timeout: Option<Duration>,
     read: impl FnOnce(&S) -> R + Send + 'static,
 ) -> Result<Served<R>, Error> {
-    let mut options = ReadOptions { timeout, ..ReadOptions::default() };
-    bug!(RemoteQueryServedLocally => options.consistency = crate::Consistency::Local);
+    let consistency = max_staleness.map_or(Consistency::Linearizable, Consistency::Bounded);
+    let mut options = ReadOptions { consistency, timeout };
+    bug!(RemoteQueryServedLocally => options.consistency = Consistency::Local);
     let result = node.handle.read_with(options, read).await?;
     let history = require_continuation(own_history(&node.handle), expected)?;
     Ok(Served { history, index: result.index, value: result.value })

@@ -54,7 +54,7 @@ impl Transport for SlowEndpoint {
 async fn cancelled_calls_move_preference_once() {
     let transport = SlowEndpoint::new(60, 0);
     let client = RemoteClient::default();
-    let call = || timeout(SECOND, client.query(&transport, Bytes::new(), TIMEOUT));
+    let call = || timeout(SECOND, client.query(&transport, Bytes::new(), None, TIMEOUT));
 
     assert!(matches!(tokio::join!(call(), call(), call()), (Err(_), Err(_), Err(_))));
     call().await.unwrap().unwrap();
@@ -71,7 +71,7 @@ async fn query_is_hedged_only_without_confirmations() {
         (60, 60, vec![0], false),
     ] {
         let transport = SlowEndpoint::new(delay_s, confirms_s);
-        let result = RemoteClient::default().query(&transport, Bytes::new(), TIMEOUT).await;
+        let result = RemoteClient::default().query(&transport, Bytes::new(), None, TIMEOUT).await;
         assert_eq!((transport.tried(), result.is_ok()), (tried, succeeds), "{confirms_s}");
     }
 }

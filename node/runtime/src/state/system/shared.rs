@@ -2,6 +2,7 @@
 //! other tasks read it under a lock without going through the applier.
 
 mod credentials;
+mod staleness;
 
 use super::epochs::Subject;
 use super::expired_tokens::{DatedToken, ExpiredTokens};
@@ -50,6 +51,8 @@ pub struct SharedState {
     app_expiry_ms: AtomicU64,
     last_write: AtomicU64,
     last_change: AtomicU64,
+    /// The clock's reading at the start of the latest read index that the applier has, or 0.
+    confirmed_at_ms: AtomicU64,
     /// Notified when the state or the secrets change.
     changed: Notify,
     /// A copy of the number of revoked access tokens, which saves each command and request a lock.
@@ -187,6 +190,7 @@ impl SharedState {
             app_expiry_ms: AtomicU64::new(NO_EXPIRY_MS),
             last_write: AtomicU64::new(0),
             last_change: AtomicU64::new(0),
+            confirmed_at_ms: AtomicU64::new(0),
             common_version: AtomicU32::new(0),
             has_older_release: AtomicBool::new(false),
             is_outvoted: AtomicBool::new(false),

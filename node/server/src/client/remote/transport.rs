@@ -158,7 +158,13 @@ impl HttpTransport {
         };
         let (route, params) = match request {
             Request::OpenSession { history } => (SESSIONS_PATH, cluster(*history)),
-            Request::Query { history, .. } => (QUERIES_PATH, cluster(*history)),
+            Request::Query { history, max_staleness: None, .. } => {
+                (QUERIES_PATH, cluster(*history))
+            }
+            Request::Query { history, max_staleness: Some(time), .. } => {
+                let millis = u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
+                (QUERIES_PATH, format!("{}&max_staleness_ms={millis}", cluster(*history)))
+            }
             Request::Command { position, .. } => {
                 let SessionPosition { session, number, acknowledged } = position;
                 let params =

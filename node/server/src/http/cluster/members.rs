@@ -105,7 +105,7 @@ pub(crate) async fn list(
     State(app): State<App>,
     RawQuery(query): RawQuery,
 ) -> Result<Response, Problem> {
-    let query = Query::parse(query.as_deref(), &["consistency", "timeout_ms"])?;
+    let query = Query::parse(query.as_deref(), &["consistency", "max_staleness_ms", "timeout_ms"])?;
     let options = query.read_options()?;
 
     let members =

@@ -2,26 +2,45 @@
 
 use super::claims::read_barrier;
 use crate::http::input::{PathInput, Query};
+use crate::http::store::long_polls::wait_time;
 use crate::http::{App, input};
+use crate::limits::Slot;
 use crate::web::response::{Problem, json_response};
-use axum::extract::{RawQuery, State};
+use axum::extract::{Extension, RawQuery, State};
 use axum::http::StatusCode;
 use axum::response::Response;
-use holm_runtime::rendezvous::{Affinity, Placement, find_claim};
+use holm_runtime::rendezvous::{Affinity, Placement, find_claim, wait_for_claim_end};
 use serde_json::json;
+use std::sync::Arc;
+use tokio::time::{Instant, timeout};
 
 /// Handles `GET /v1/rendezvous/{key}`: returns the member that owns the key, the fallback order,
 /// and the holder of a claim (exclusive lease) on the key. The `island` parameter gives preference
-/// to the members of that network.
+/// to the members of that network. With `while_token`, the request waits for that claim's end.
 pub(crate) async fn locate(
     State(app): State<App>,
+    connection: Option<Extension<Arc<Slot>>>,
     path: PathInput,
     RawQuery(query): RawQuery,
 ) -> Result<Response, Problem> {
     let key = input::path_name(path, Placement::KEY_BYTES_MAX)?;
-    let params = [&["island"][..], &Query::READ_PARAMS].concat();
+    let params = [&["island", "while_token"][..], &Query::READ_PARAMS].concat();
     let query = Query::parse(query.as_deref(), &params)?;
-    read_barrier(&app.node, query.read_options()?).await?;
+    let mut options = query.read_options()?;
+
+    if let Some(token) = query.while_token()? {
+        let time_limit = options.timeout.unwrap_or_else(|| app.node.request_timeout());
+        let deadline = Instant::now() + time_limit;
+
+        let long_poll = app.long_polls.register_without_keys(connection.as_deref())?;
+        tokio::select! {
+            biased;
+            _ = timeout(wait_time(time_limit), wait_for_claim_end(&app.node, &key, token)) => {}
+            problem = long_poll.interruption() => return Err(problem),
+        }
+        options.timeout = Some(deadline.saturating_duration_since(Instant::now()));
+    }
+    read_barrier(&app.node, options).await?;
 
     let affinity = query.island().map_or(Affinity::None, Affinity::Island);
     let placement = app.node.placement().order(key.as_bytes(), affinity);

@@ -2,6 +2,7 @@
 //! there are no changes, the request long-polls until a key changes or the timeout approaches.
 
 use super::cursor::SinceCursor;
+use super::long_polls;
 use super::page_body::PageBody;
 use super::selection::Selection;
 use crate::http::App;
@@ -24,14 +25,6 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
-
-/// The maximum time reserved at the end of a long poll for the final read, which confirms at the
-/// requested consistency level that no change was missed. The reserved time is a quarter of the
-/// timeout, up to this limit. On a follower the read takes two round trips, perhaps over a slow
-/// link.
-const FINAL_READ_TIME_MAX: Duration = Duration::from_secs(2);
-/// The divisor that yields that quarter of the timeout.
-const FINAL_READ_TIME_DIVISOR: u32 = 4;
 
 /// The most keys in a page that counts as small.
 const SMALL_PAGE_KEYS_MAX: usize = 8;
@@ -105,8 +98,17 @@ pub(crate) async fn changes(
     RawQuery(query): RawQuery,
     Extension(grant): Extension<Grant>,
 ) -> Result<PageResponse, Problem> {
-    let allowed_params =
-        ["prefix", "key", "since", "of", "values", "consistency", "at_least", "timeout_ms"];
+    let allowed_params = [
+        "prefix",
+        "key",
+        "since",
+        "of",
+        "values",
+        "consistency",
+        "at_least",
+        "max_staleness_ms",
+        "timeout_ms",
+    ];
     let query = Query::parse(query.as_deref(), &allowed_params)?;
     let selection = Selection::new(&grant, query.key_filter()?)?;
     let has_values = query.get("values").is_none() || query.flag("values")?;
@@ -121,9 +123,8 @@ pub(crate) async fn changes(
 
     // A long poll ends early enough to leave time for a final read at the requested consistency.
     let time_limit = timeout.unwrap_or_else(|| app.node.request_timeout());
-    let final_read_time = FINAL_READ_TIME_MAX.min(time_limit / FINAL_READ_TIME_DIVISOR);
     let now = Instant::now();
-    let final_read_at = now + time_limit.saturating_sub(final_read_time);
+    let final_read_at = now + long_polls::wait_time(time_limit);
     let deadline = now + time_limit;
 
     // The next page must not come from an older state than the client's previous page.
@@ -173,6 +174,8 @@ fn consistency_for_reset(app: &App, since: &SinceCursor, requested: Consistency)
     match requested {
         // The `at_least` index belongs to the other epoch too, and this log may never reach it.
         Consistency::From(_) => Consistency::Linearizable,
+        // A recent confirmation may precede the recovery.
+        Consistency::Bounded(_) => Consistency::Linearizable,
         // This member may be left over from before a recovery. A read through a leader prevents it
         // from replacing the client's newer data with stale data.
         Consistency::Local if app.node.system().may_precede(since.epoch) => {
@@ -323,12 +326,18 @@ impl ChangesQuery {
         app: &App,
         cursor: Option<Cursor>,
     ) -> Result<PageRead, AttemptError> {
-        let read_result = self.read_page(app, self.consistency, cursor).await?;
+        let is_bounded = matches!(self.consistency, Consistency::Bounded(_));
+        let mut read_result = self.read_page(app, self.consistency, cursor.clone()).await?;
+
+        // The cursor may come from a member that is more current than the bound requires.
+        if is_bounded && read_result.value.is_none() {
+            read_result = self.read_page(app, Consistency::Linearizable, cursor).await?;
+        }
         if read_result.value.is_some() {
             return Ok(read_result);
         }
 
-        if self.reads_through_leader() {
+        if is_bounded || self.reads_through_leader() {
             // Even the leader is behind the cursor, so the cursor is from another cluster. Restart
             // the listing.
             return self.read_page(app, self.consistency, None).await;

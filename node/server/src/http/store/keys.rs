@@ -37,7 +37,10 @@ pub(crate) async fn read(
     headers: CommonHeaders,
 ) -> Result<Response, Problem> {
     let key = input::path_name(path, KEY_BYTES_MAX)?;
-    let query = Query::parse(query.as_deref(), &["consistency", "at_least", "of", "timeout_ms"])?;
+    let query = Query::parse(
+        query.as_deref(),
+        &["consistency", "at_least", "max_staleness_ms", "of", "timeout_ms"],
+    )?;
     let options = query.read_options()?;
     let courier = query.courier();
     let conditions = Conditions::from_headers(&headers)?;

@@ -14,19 +14,40 @@ use std::collections::BTreeMap;
 use std::ops::Bound::{Excluded, Included, Unbounded};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 use tokio::sync::Notify;
 
-/// Returns whether a request may become a long poll, which requires a cursor.
+/// A long poll leaves a quarter of its timeout for a final read at the requested consistency, and
+/// at most this time.
+const FINAL_READ_TIME_MAX: Duration = Duration::from_secs(2);
+const FINAL_READ_TIME_DIVISOR: u32 = 4;
+
+/// Returns the time for which a request with this timeout may wait for a change.
+pub(crate) fn wait_time(timeout: Duration) -> Duration {
+    timeout - FINAL_READ_TIME_MAX.min(timeout / FINAL_READ_TIME_DIVISOR)
+}
+
+/// Returns whether a request may become a long poll, for keys or for the end of a claim.
 pub(crate) fn may_long_poll(request: &Request) -> bool {
-    const CURSOR_PARAM: &str = "since=";
-    let is_cursor = |pair: &str| {
+    may_wait_for_keys(request)
+        || (request.uri().path().starts_with("/v1/rendezvous/")
+            && is_read_with(request, "while_token="))
+}
+
+/// Returns whether a request may become a long poll for keys, which requires a cursor.
+pub(crate) fn may_wait_for_keys(request: &Request) -> bool {
+    request.uri().path() == "/v1/kv" && is_read_with(request, "since=")
+}
+
+/// Returns whether a request is a read, and has a parameter that begins with `start`.
+fn is_read_with(request: &Request, start: &str) -> bool {
+    let is_param = |pair: &str| {
         let decoded = percent_encoding::percent_decode_str(pair);
-        decoded.take(CURSOR_PARAM.len()).eq(CURSOR_PARAM.bytes())
+        decoded.take(start.len()).eq(start.bytes())
     };
 
-    request.uri().path() == "/v1/kv"
-        && matches!(*request.method(), Method::GET | Method::HEAD)
-        && request.uri().query().is_some_and(|query| query.split('&').any(is_cursor))
+    matches!(*request.method(), Method::GET | Method::HEAD)
+        && request.uri().query().is_some_and(|query| query.split('&').any(is_param))
 }
 
 /// Reserves a share of the connection limits for a long poll. A request that another member has
@@ -89,6 +110,32 @@ impl LongPolls {
         filters: Arc<[KeyFilter]>,
         connection: Option<&Arc<Slot>>,
     ) -> Result<LongPoll, Problem> {
+        let long_poll = self.admit(filters, connection)?;
+
+        let mut registry = self.lock();
+        if !registry.is_watching {
+            let changes = watch_changed_keys(node)?;
+            tokio::spawn(Arc::clone(self).watch(changes));
+            registry.is_watching = true;
+        }
+        Ok(long_poll)
+    }
+
+    /// Like [`register`](Self::register), for a request that waits for something else than keys. It
+    /// counts towards the same limits, and ends at a shutdown.
+    pub(crate) fn register_without_keys(
+        self: &Arc<Self>,
+        connection: Option<&Arc<Slot>>,
+    ) -> Result<LongPoll, Problem> {
+        // No key is empty.
+        self.admit([KeyFilter::Key(String::new())].into(), connection)
+    }
+
+    fn admit(
+        self: &Arc<Self>,
+        filters: Arc<[KeyFilter]>,
+        connection: Option<&Arc<Slot>>,
+    ) -> Result<LongPoll, Problem> {
         let mut registry = self.lock();
         if registry.is_shutting_down {
             return Err(shutting_down_error());
@@ -97,12 +144,6 @@ impl LongPolls {
             return Err(too_many_error(HttpLimit::Connections));
         }
         let permit = acquire_permit(connection)?;
-
-        if !registry.is_watching {
-            let changes = watch_changed_keys(node)?;
-            tokio::spawn(Arc::clone(self).watch(changes));
-            registry.is_watching = true;
-        }
 
         registry.last_id += 1;
         registry.count += 1;
@@ -258,6 +299,15 @@ impl LongPoll {
 }
 
 impl LongPoll {
+    /// Waits until the member shuts down or the client departs, and returns the error for that.
+    pub(crate) async fn interruption(&self) -> Problem {
+        loop {
+            if let Err(problem) = self.wait_for_change().await {
+                return problem;
+            }
+        }
+    }
+
     /// Clears the changed flag. Call this before reading changes from the store.
     pub(crate) fn clear_changed(&self) {
         self.waiter.changed.store(false, Ordering::Relaxed);

@@ -300,3 +300,50 @@ async fn counters_and_remote_writes_apply_only_under_a_valid_claim() {
     assert_eq!(send(&router, "GET", "/v1/counters/n", "").await.json()["value"], 1);
     assert_eq!(send(&router, "PUT", "/v1/kv/in?of=other", "").await.json()["request"], 4);
 }
+
+#[tokio::test(start_paused = true)]
+async fn rendezvous_waits_while_the_claim_is_held() {
+    let (_cluster, [leader, follower, _]) = three_members().await;
+    let granted = claim(&leader, None).await;
+    let token = granted.json()["token"].clone();
+    let wait = async |timeout_ms: u64| {
+        let uri = format!("/v1/rendezvous/k?while_token={token}&timeout_ms={timeout_ms}");
+        let started_at = tokio::time::Instant::now();
+        let holder = send(&follower, "GET", &uri, "").await.json()["holder"]["token"].clone();
+        (holder, started_at.elapsed().as_secs())
+    };
+    assert_eq!(wait(10_000).await, (token.clone(), 8));
+
+    let release = async {
+        tokio::time::sleep(Duration::from_secs(3)).await;
+        send(&leader, "DELETE", &uri_of(&granted), "").await.status
+    };
+    assert_eq!(tokio::join!(wait(10_000), release), ((Value::Null, 3), 200));
+}
+
+#[tokio::test(start_paused = true)]
+async fn shutdown_ends_the_wait_for_a_claim() {
+    let router = leader_api().await;
+    let uri =
+        format!("/v1/rendezvous/k?while_token={}", claim(&router, None).await.json()["token"]);
+
+    let shutdown = async {
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        router.end_long_polls();
+    };
+    let (response, ()) = tokio::join!(send(&router, "GET", &uri, ""), shutdown);
+    assert_eq!(response.status, 503);
+}
+
+#[tokio::test(start_paused = true)]
+async fn bounded_read_needs_a_recent_quorum() {
+    let (cluster, [_, follower, _]) = three_members().await;
+    let status =
+        async |query: &str| send(&follower, "GET", &format!("/v1/claims?{query}"), "").await.status;
+    assert_eq!(status("max_staleness_ms=60000&consistency=local").await, 400);
+    assert_eq!(status("max_staleness_ms=60000").await, 200);
+
+    (1..=3).for_each(|id| cluster.isolate(id));
+    assert_eq!(status("max_staleness_ms=60000").await, 200);
+    assert_eq!(status("max_staleness_ms=0").await, 503);
+}

@@ -21,7 +21,9 @@ async fn start_stale_member(read_status: StatusCode) -> String {
         let claim = json!({ "key": key, "member": 1, "token": OLD_TOKEN, "left_ms": 1 });
         let body = json!({ "claims": [claim], "more": false, "holder": claim }).to_string();
 
+        let is_bounded = uri.query().is_some_and(|query| query.contains("max_staleness_ms"));
         match (method, uri.path()) {
+            (Method::GET, _) if is_bounded => (StatusCode::SERVICE_UNAVAILABLE, String::new()),
             (Method::GET, "/v1/members") => (read_status, String::new()),
             (Method::GET, _) => (StatusCode::OK, body),
             _ => (StatusCode::SERVICE_UNAVAILABLE, String::new()),
