@@ -4,6 +4,7 @@
 mod access_tokens;
 pub(crate) mod backups;
 mod batches;
+mod bounded_reads;
 pub(crate) mod claims;
 pub(crate) mod clients;
 pub(crate) mod events;
@@ -60,7 +61,10 @@ impl NodeClient {
             }
             Action::Read { .. } => self.read(action.into(), ReadMethod::Round).await,
             Action::LeaseRead { .. } => self.read(action.into(), ReadMethod::Lease).await,
-            Action::MonotonicRead { at, .. } => self.read_from_last_index(at).await,
+            Action::MonotonicRead { at, .. } => {
+                self.read_from_last_index(at).await;
+                self.read_with_bound(at).await;
+            }
             Action::IssueTicket { ticket, millis, at, .. } => self.issue(ticket, millis, at).await,
             Action::PresentTicket { ticket, at, .. } => self.present(ticket, at).await,
             Action::Claim { key, millis, at, lasting, .. } => {

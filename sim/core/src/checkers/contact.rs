@@ -1,7 +1,7 @@
 //! Loss of contact is detected (paper §5.2, thesis §6.2; no name in TLA+). A leader steps down
 //! within two election timeouts of its last responses from a quorum. A voter campaigns within two
-//! election timeouts of its last message from a leader or candidate. Times are measured in the
-//! member's own ticks.
+//! election timeouts of its last message from a leader or candidate. After a quiet heartbeat, both
+//! may wait longer until they are woken. Times are measured in the member's own ticks.
 
 use super::replication::is_quorum;
 use super::{Check, describe, ensure};
@@ -23,6 +23,8 @@ pub struct Contact {
     /// The entry index of the leader's configuration, and the tick at which that configuration was
     /// first seen.
     configuration_since: (Index, u64),
+    /// The additional time for which a quiet member may wait.
+    quiet_ticks: u64,
 }
 
 /// Whether a member is able to campaign.
@@ -80,6 +82,19 @@ impl Contact {
         self.timer_reset = now;
     }
 
+    /// Allows the member to wait `ticks` longer, until it is woken or changes its role.
+    pub(super) const fn record_quiet(&mut self, ticks: u64) {
+        self.quiet_ticks = ticks;
+    }
+
+    /// Records an event at tick `now` from which a quiet member must keep the usual times.
+    pub(super) const fn record_waking(&mut self, now: u64) {
+        if self.quiet_ticks > 0 {
+            self.quiet_ticks = 0;
+            self.timer_reset = now;
+        }
+    }
+
     /// Records a message delivered at tick `now`, as a reset of the election timer or as a
     /// follower's response to this leader. `status` is the member's status after handling the
     /// message.
@@ -108,6 +123,7 @@ impl Contact {
             self.term_and_role = (status.term, status.role);
             self.timer_reset = now;
             self.last_responses.clear();
+            self.quiet_ticks = 0;
         }
     }
 
@@ -143,7 +159,7 @@ impl Contact {
 
         // A randomized election timer runs for up to two timeouts. Both its reset and its expiry
         // may be noticed late.
-        let limit_ticks = 2 * election_ticks + 2 * TOLERANCE_TICKS;
+        let limit_ticks = 2 * election_ticks + 2 * TOLERANCE_TICKS + self.quiet_ticks;
         if status.role == "leader" {
             self.check_leader(me, now, limit_ticks, entry_index, configuration)
         } else {

@@ -11,6 +11,7 @@ mod postponement;
 mod reactions;
 mod storage;
 mod validator;
+mod waking;
 
 use super::contact::{Contact, MayCampaign, MessageInfo};
 use super::log_model::PrefixHash;
@@ -31,6 +32,7 @@ use reactions::Reactions;
 use std::collections::BTreeMap;
 pub use validator::Assumptions;
 use validator::Validator;
+use waking::{Waking, quiet_ticks};
 
 #[derive(Clone, Default)]
 pub struct Protocol {
@@ -58,6 +60,9 @@ struct Process {
     deadline: Deadline,
     flow_control: FlowControl,
     reactions: Reactions,
+    waking: Waking,
+    /// The idle interval at the latest tick.
+    idle_ticks: u32,
     is_handing_over: bool,
     /// The message that is being handled.
     message: Option<MessageInfo>,
@@ -84,6 +89,8 @@ struct Heartbeat {
     term: Term,
     /// The number of messages in the member's outbox before the heartbeat.
     queued_before: usize,
+    /// The additional time for which the member may then wait, if the heartbeat is quiet.
+    quiet_ticks: Option<u64>,
 }
 
 impl Process {
@@ -204,6 +211,9 @@ impl Protocol {
                 self.validator.before_event(me, View(raft), event)?;
                 self.processes[me].reactions.before_event(View(raft), event)?;
                 self.processes[me].deadline.before_input(raft, event);
+
+                let Process { waking, contact, ticks, .. } = &mut self.processes[me];
+                waking.before_input(raft, event, contact, *ticks);
                 if matches!(event, Input::Tick { .. }) {
                     self.before_tick(me, raft)
                 } else {
@@ -231,7 +241,11 @@ impl Protocol {
             Probe::Sent(message) => {
                 self.validator.sent(me, message)?;
 
-                let Process { ticks, stickiness_ticks, contact, .. } = &mut self.processes[me];
+                let Process { ticks, stickiness_ticks, contact, idle_ticks, .. } =
+                    &mut self.processes[me];
+                if let Some(ticks) = quiet_ticks(*idle_ticks, message) {
+                    contact.record_quiet(ticks);
+                }
                 if matches!(message.body, Body::PreVote { .. } | Body::Vote { .. }) {
                     contact.record_campaign(*ticks);
                 }
@@ -255,6 +269,7 @@ impl Protocol {
         process.message = Some(MessageInfo::from_message(message));
         process.candidate = matches!(message.body, Body::Vote { .. }).then_some(message.from);
         process.reactions.before_message(View(raft), message);
+        process.waking.before_message(raft, message);
         if matches!(message.body, Body::Rejected { .. }) {
             process.flow_control.record_rejection(message.from);
         }
@@ -267,6 +282,7 @@ impl Protocol {
                     leader: message.from,
                     term: message.term,
                     queued_before: queued.len(),
+                    quiet_ticks: quiet_ticks(View(raft).idle_ticks(), message),
                 });
             }
             _ if membership::is_non_member_response(message, raft.configuration()) => {
@@ -316,6 +332,7 @@ impl Protocol {
 
         process.reactions.after_step(View(raft))?;
         process.deadline.after_step(raft)?;
+        process.waking.after_step(raft, &mut process.contact, process.ticks)?;
         self.after_message(me, raft)
     }
 
@@ -337,12 +354,15 @@ impl Protocol {
             process.contact.record_message(message, &status, process.ticks);
         }
 
-        // Leader stickiness applies once the member has responded to a heartbeat of its term.
+        let Some(heartbeat) = process.heartbeat.take() else { return Ok(()) };
         let (queued, _) = View(raft).outbox();
-        if let Some(heartbeat) = process.heartbeat.take()
-            && heartbeat.term == status.term
-            && queued.len() > heartbeat.queued_before
-        {
+        let has_responded = heartbeat.term == status.term && queued.len() > heartbeat.queued_before;
+        if let Some(ticks) = heartbeat.quiet_ticks.or(has_responded.then_some(0)) {
+            process.contact.record_quiet(ticks);
+        }
+
+        // Leader stickiness applies once the member has responded to a heartbeat of its term.
+        if has_responded {
             let leader = (heartbeat.leader, heartbeat.term);
             self.leases.record_leader_contact(self.validator.members[me], leader, process.ticks);
         }
@@ -356,6 +376,7 @@ impl Protocol {
         let process = &mut self.processes[me];
         let now = process.ticks;
         process.ticks += 1;
+        process.idle_ticks = view.idle_ticks();
 
         // A timer that is running now may have started under a longer timeout.
         let longest_timeout = process.record_timeout(raft.effective_election_ticks().into(), now);

@@ -14,7 +14,7 @@ pub const TIMED_METHODS: &str = "\
     Node::read_lease Node::read_from Node::read_local Node::read_with Node::epoch Node::members \
     Node::members_with Node::version Node::invite Node::invite_as Node::revoke_sessions \
     Node::claim Node::propose_fenced Node::change_keys Node::transact Node::renew_key \
-    Node::delete_counter Node::delete_counters \
+    Node::delete_counter Node::delete_counters Node::read_bounded \
     Client::propose Client::propose_within Client::propose_batch \
     Batcher::propose Batcher::propose_within Leadership::propose Leadership::propose_with \
     Leadership::propose_batch Leadership::propose_batch_with Claim::propose Claim::renew \

@@ -33,6 +33,8 @@ struct Times {
     elections: BTreeMap<Term, (u64, u64)>,
     /// The id and the log time of each committed entry.
     committed: BTreeMap<u64, (EntryId, u64)>,
+    /// The highest committed index at each simulated time at which it has risen.
+    commit_times: BTreeMap<u64, u64>,
     /// The bounds on log time minus the leader's clock that fit all commands of the latest term.
     offset: Option<[i128; 2]>,
     /// The log time that must be reached without any request.
@@ -162,6 +164,7 @@ pub(crate) fn record_committed(&Entry { id, time, kind, .. }: &Entry) {
             times.offset = None;
         }
         times.committed.insert(id.index.0, (id, time.0));
+        times.commit_times.insert(now(), id.index.0);
 
         // Each command narrows the possible offsets between log time and the leader's clock. One
         // offset must fit all commands of the term.
@@ -190,6 +193,18 @@ pub(crate) fn clock_readings() -> BTreeMap<u64, u64> {
 /// Returns the highest index that any member may have applied.
 pub(crate) fn last_index() -> u64 {
     Times::with(|times| times.committed.keys().next_back().copied().unwrap_or(0))
+}
+
+/// Returns the highest index that was committed more than `period` ago.
+pub(crate) fn last_index_before(period: Duration) -> u64 {
+    let end = now().saturating_sub(u64::try_from(period.as_micros()).expect("the period is short"));
+    Times::with(|times| times.commit_times.range(..end).next_back().map_or(0, |(_, index)| *index))
+}
+
+/// Returns the highest index that any leader has appended, whether or not it was committed.
+pub(crate) fn highest_appended() -> u64 {
+    let appended = Times::with(|times| times.appended.keys().map(|id| id.index.0).max());
+    appended.unwrap_or(0).max(last_index())
 }
 
 /// Returns the term of a committed entry.

@@ -12,6 +12,8 @@ use std::time::Duration;
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Activity {
     Heartbeat(u64),
+    /// A proposal or a read that reaches the Raft core.
+    Request,
     Overview(u64),
     Announcement(u64),
     Ping(u64),
@@ -33,7 +35,7 @@ pub(crate) enum Activity {
 #[derive(Clone, Copy)]
 pub(crate) struct Intervals {
     pub(crate) tick: Duration,
-    pub(crate) heartbeat: Duration,
+    pub(crate) idle_heartbeat: Duration,
     pub(crate) election_timeout: Duration,
     pub(crate) snapshot_entries: u64,
 }
@@ -74,7 +76,7 @@ pub(crate) fn record_start(config: &Config) {
 
     let intervals = Intervals {
         tick: config.tick,
-        heartbeat: config.tick * config.heartbeat_ticks,
+        idle_heartbeat: config.idle_heartbeat,
         election_timeout: config.tick * config.election_ticks,
         snapshot_entries: config.snapshot_entries,
     };
@@ -119,6 +121,7 @@ impl fmt::Display for Activity {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Heartbeat(peer) => write!(f, "heartbeats to member {peer}"),
+            Self::Request => write!(f, "requests"),
             Self::Overview(peer) => write!(f, "overviews to member {peer}"),
             Self::Announcement(peer) => write!(f, "announcements to member {peer}"),
             Self::Ping(peer) => write!(f, "pings to member {peer}"),

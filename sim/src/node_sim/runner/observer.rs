@@ -118,6 +118,10 @@ fn record_activity(probe: Probe<'_>) {
         Probe::Sent(message) if matches!(message.body, Body::Heartbeat { .. }) => {
             Activity::Heartbeat(message.to.node.0)
         }
+        Probe::Handling(
+            _,
+            Input::Propose { .. } | Input::Read { .. } | Input::ReadByLease { .. },
+        ) => Activity::Request,
         Probe::Periodic(Periodic::Overview(peer)) => Activity::Overview(peer.0),
         Probe::Periodic(Periodic::Announcement(peer)) => Activity::Announcement(peer.0),
         Probe::Periodic(Periodic::Ping(peer)) => Activity::Ping(peer.0),

@@ -1,6 +1,6 @@
 //! The steady-state scenario. Faults and recoveries fill most of a run, and excuse most errors, so
-//! this scenario observes the cluster without them: under a light load, then [`idle`], and finally
-//! with one member in [`isolation`].
+//! this scenario observes the cluster without them: under a light load, then [`idle`], with lossy
+//! [`quiet`] links, and finally with one member in [`isolation`].
 //!
 //! Invariants under the light load:
 //! - Every request succeeds at its first attempt. No queue is full, whatever the faults left in it.
@@ -8,6 +8,7 @@
 
 mod idle;
 mod isolation;
+mod quiet;
 
 use crate::node_sim::checkers::log_time;
 use crate::node_sim::context::activity::{self, Activity};
@@ -47,6 +48,7 @@ pub(crate) async fn check(nemesis: &Nemesis) {
     // A simulated database crashes at random.
     wait_for_recovery(nemesis).await;
     idle::check(nemesis).await;
+    quiet::check_lossy_links(nemesis).await;
 
     wait_for_recovery(nemesis).await;
     isolation::check(nemesis).await;
@@ -160,17 +162,4 @@ fn occurrences(period: Duration, shortest: Duration, longest: Duration) -> Range
     let min = count(longest);
     let max = count(shortest) + 1;
     min - min.div_ceil(TOLERANCE_DIVISOR)..=max + max / TOLERANCE_DIVISOR
-}
-
-/// Returns the documented intervals between a member's pings: the configured one, and that of an
-/// idle path among `machines` members.
-fn ping_intervals(member: u64, machines: u64) -> RangeInclusive<Duration> {
-    const INTERVAL_MIN: Duration = Duration::from_millis(500);
-    const HEARTBEATS_PER_PING: u32 = 5;
-    const UNSCALED_MEMBERS_MAX: u64 = 3;
-    const INTERVALS_PER_MEMBER: u64 = 2;
-
-    let configured = INTERVAL_MIN.max(activity::intervals(member).heartbeat * HEARTBEATS_PER_PING);
-    let factor = INTERVALS_PER_MEMBER * machines.saturating_sub(UNSCALED_MEMBERS_MAX);
-    configured..=configured * u32::try_from(factor.max(1)).expect("small value")
 }

@@ -5,6 +5,7 @@
 mod faults;
 mod features;
 mod flaky_disks;
+mod idle_stretch;
 mod overlaps;
 mod procedures;
 mod requests;
@@ -98,6 +99,7 @@ impl Plan {
 
         // These faults attach to the steps of the features too.
         let mut plan = plan.with_requests(state, &features);
+        plan.add_idle_stretch(random);
         plan.add_overlapping_faults(random);
         if random.one_in(5) {
             plan.add_failures_and_retries(random);

@@ -59,6 +59,8 @@ settings! {
     election_ticks: u64 = 15, Plain in 2..=1_000;
     /// The value of `Config::heartbeat_ticks`.
     heartbeat_ticks: u64 = 3, Plain in 1..=100;
+    /// The value of `Config::idle_heartbeat`, by a member's clock.
+    idle_heartbeat: u64 = 1_000_000, Micros in 1_000..=300_000_000;
     /// The value of `Config::snapshot_entries`; low, so that logs are compacted often.
     snapshot_entries: u64 = 8, Plain in 1..=1_000_000;
     /// The value of `Config::snapshot_chunk_bytes`.

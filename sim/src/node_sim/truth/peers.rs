@@ -161,7 +161,9 @@ impl Truth<'_> {
                     unless(timeouts.election_timeout_ms < base, "the configured one is longer")
                 }
                 "heartbeat_ms" => {
-                    let is_rare = timeouts.heartbeat_ms >= timeouts.election_timeout_ms;
+                    // A learner requests its idle interval.
+                    let is_rare = timeouts.heartbeat_ms >= timeouts.election_timeout_ms
+                        && configurations::in_log(id).voters().contains(&id);
                     unless(is_rare, "the election timeout is no longer")
                 }
                 "attempt_timeout_ms" => {

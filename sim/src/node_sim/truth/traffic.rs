@@ -30,7 +30,9 @@ const CLEANUP_OPERATIONS: u64 = 40;
 
 /// What the whole cluster has done so far.
 struct Totals {
+    /// The highest committed index, and the highest one in any log.
     entries: u64,
+    appended: u64,
     starts: u64,
     terms: u64,
     transfers: u64,
@@ -45,6 +47,7 @@ impl Truth<'_> {
         let sum = |kind| self.members.iter().map(|it| activity::count(it.node, kind)).sum();
         Totals {
             entries: log_time::last_index(),
+            appended: log_time::highest_appended(),
             starts: sum(Activity::Start),
             terms: cluster::highest_term(),
             transfers: event_count("transfers by priority"),
@@ -105,6 +108,9 @@ impl Truth<'_> {
         let causes = increase(|it| it.starts) + increase(|it| it.transfers);
         let elections_max = if is_quiet { 0 } else { 3 + causes + seconds / 60 };
 
+        // A new leader may commit a backlog that was appended before the period.
+        let new_entries = after.entries.saturating_sub(before.appended);
+
         // A lasting fault may cause a retry and a line each minute.
         let retries = changes + seconds / 60;
         for (amount, unit, max) in [
@@ -112,7 +118,7 @@ impl Truth<'_> {
             (increase(|it| it.lines), "log lines", pairs * retries * LINES_PER_CHANGE),
             (increase(|it| it.snapshots), "snapshots", settings.members * retries),
             (increase(|it| it.terms), "elections", elections_max),
-            (increase(|it| it.entries), "entries", entries_max),
+            (new_entries, "entries", entries_max),
             (increase(|it| it.disk_operations), "disk operations", operations_max),
         ] {
             ensure(amount <= max, NAME, || {

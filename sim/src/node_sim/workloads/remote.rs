@@ -10,6 +10,7 @@
 
 use super::clients::{NodeClient, tolerate};
 use crate::common::random::Random;
+use crate::node_sim::checkers::log_time;
 use crate::node_sim::checkers::outcomes::{count_up_to, track};
 use crate::node_sim::context::findings::{count_event, ensure, event_count};
 use crate::node_sim::schedule::call::{Call, REPETITIONS_MAX};
@@ -35,6 +36,7 @@ const REGISTER: u64 = 990;
 const ENDPOINTS: u64 = 3;
 /// The timeout of a call. An attempt is hedged after a third of it.
 const TIMEOUT: Duration = Duration::from_millis(600);
+const STALENESS_MAX: Duration = Duration::from_millis(300);
 /// The longest delay of a late request or response, which outlasts its call.
 const DELAY_MS_MAX: u64 = 800;
 /// The longest time after which a caller cancels its command.
@@ -118,8 +120,9 @@ impl NodeClient {
             }
         }
 
-        let required = count_up_to(u64::MAX);
-        if let Ok(served) = client.query(transport, Bytes::new(), TIMEOUT).await {
+        let bound = self.next_random().is_multiple_of(3).then_some(STALENESS_MAX);
+        let required = count_up_to(bound.map_or(u64::MAX, log_time::last_index_before));
+        if let Ok(served) = client.query(transport, Bytes::new(), bound, TIMEOUT).await {
             let applied = value_of(&served);
             ensure(applied >= required, "linearizability", || {
                 format!("a remote query sees {applied} of {required} earlier commands")
@@ -169,7 +172,7 @@ async fn check_cancelling_caller(transport: &FaultyTransport) {
     let transport = SilentFirst { inner: transport, is_passed: AtomicBool::new(false) };
     let client = RemoteClient::default();
     for _ in 0..transport.endpoint_count() {
-        let _ = timeout(PATIENCE, client.query(&transport, Bytes::new(), TIMEOUT)).await;
+        let _ = timeout(PATIENCE, client.query(&transport, Bytes::new(), None, TIMEOUT)).await;
     }
 
     ensure(transport.is_passed.into_inner(), "liveness", || {
@@ -299,8 +302,8 @@ async fn serve(
             let command: Command = postcard::from_bytes(&command).expect("the client encoded it");
             member::propose(node, position, command, limit).await?
         }
-        Request::Query { history, .. } => {
-            member::query(node, history, limit, Register::applied).await?
+        Request::Query { history, max_staleness, .. } => {
+            member::query(node, history, max_staleness, limit, Register::applied).await?
         }
     };
     Ok(Served { history, index, value: postcard::to_stdvec(&value).expect("a number").into() })

@@ -478,6 +478,9 @@ impl Shared {
             tick: Duration::from_micros(place.to_simulated_micros(settings.tick)),
             election_ticks: ticks(settings.election_ticks),
             heartbeat_ticks: ticks(settings.heartbeat_ticks),
+            idle_heartbeat: Duration::from_micros(
+                place.to_simulated_micros(settings.idle_heartbeat),
+            ),
             segment_bytes: settings.segment_bytes,
             command_bytes_max: if self.plan.is_wide_area() {
                 WIDE_AREA_COMMAND_BYTES_MAX
@@ -674,6 +677,8 @@ pub(crate) fn vary_settings(config: &mut Config, settings: &Settings, seed: impl
     config.election_ticks *= election_factor;
     config.heartbeat_ticks =
         random.pick(&[config.heartbeat_ticks, config.heartbeat_ticks.div_ceil(2)]);
+
+    config.idle_heartbeat *= random.pick(&[1, 2]);
 
     config.idempotency_retention *= random.pick(&[1, 3]);
     config.command_bytes_max *= random.pick(&[1, 2]);

@@ -6,7 +6,7 @@ use crate::checkers::{Check, ensure};
 use crate::common::excuse::Excuse;
 use crate::common::units::MILLIS_PER_SECOND;
 use holm_raft_core::probe::View;
-use holm_raft_core::{Index, Raft, Term};
+use holm_raft_core::{Index, MemberId, Raft, Term};
 
 const NAME: &str = "witness becomes active on time";
 /// The election timeouts without a quorum of data voters after which the witness is activated.
@@ -55,7 +55,10 @@ impl Activation {
         self.data_round = data_round(View(raft));
 
         // One reason for an activation: no quorum of data voters acknowledges a new heartbeat.
-        let is_silent = self.data_round <= before.data_round && status.term == before.term;
+        let is_quiet = |id: MemberId| id != witness.member && View(raft).is_quiet_voter(id.node);
+        let is_silent = self.data_round <= before.data_round
+            && status.term == before.term
+            && !is_quorum(configuration, is_quiet);
         self.silent_ticks = if is_silent { before.silent_ticks + 1 } else { 0 };
         self.has_new_voters =
             is_silent && (before.has_new_voters || index != before.configuration_index);

@@ -165,6 +165,10 @@ impl Member {
         if let Some(priority) = self.own_settings.priority {
             raft.step(Input::AdaptToLinks(Switch::On));
             raft.step(Input::SetPriority(priority));
+
+            // Each start has its own idle interval, and a quarter of them have none.
+            let timeouts = u32::try_from(seed % 4).expect("small value");
+            raft.step(Input::SetIdleHeartbeat { ticks: timeouts * config.election_ticks });
         }
         Ok(raft)
     }

@@ -4,7 +4,7 @@
 //! - Each kind of periodic message has its documented rate.
 //! - There is no election, no dial, no warning and no alarm.
 
-use super::{ALARMS, RATES, check_count, occurrences, ping_intervals};
+use super::{ALARMS, RATES, check_count, occurrences};
 use crate::node_sim::checkers::log_time::{self, CLOCK_ENTRY_TICKS};
 use crate::node_sim::context::activity::{self, Activity};
 use crate::node_sim::context::disturbances::{Disturbances, SAMPLE_INTERVAL};
@@ -21,9 +21,14 @@ use tokio::time::{Instant, sleep};
 /// The length of the observation.
 const PERIOD: Duration = Duration::from_secs(8);
 
-/// The shortest interval between overviews, and the longest one to a voter.
+/// The shortest interval between overviews.
 const OVERVIEW_TICKS_MIN: u32 = 10;
-const OVERVIEW_TICKS_MAX: u32 = 320;
+/// An entry changes the overview as each member stores it, and the last change is repeated twice.
+const OVERVIEW_REPETITIONS: u64 = 2;
+/// The interval between the pings on a busy link.
+const PING_INTERVAL: Duration = Duration::from_millis(500);
+/// The pings on a quiet link: for its silence, and until an outlier has been sampled again.
+const QUIET_PINGS_MAX: u64 = 4;
 /// A member announces only changes, which follow from a few measurements per second.
 const ANNOUNCEMENT_INTERVAL_MIN: Duration = Duration::from_millis(250);
 /// Refreshes come 1 s, 8 s and 64 s apart after the last change of a link.
@@ -52,20 +57,21 @@ pub(super) async fn check(nemesis: &Nemesis) {
         return report!(RATES, "the leadership of term {term} has ended without a fault");
     };
     let entries = log_time::last_index() - first_index;
+    let requests = members.iter().map(|it| activity::count(it.node, Activity::Request)).sum();
     check_clock_entries(leader.node, entries);
     check_announcements_arrived(leader, members);
 
     for member in configured(members) {
-        check_links(nemesis, member.node);
+        check_links(nemesis, member.node, requests);
         check_alarms(member, members);
         if member.node != leader.node {
-            check_heartbeats(leader.node, member.node, &requested);
-            check_overviews(leader.node, member.node, entries);
+            check_heartbeats(leader.node, member.node, &requested, requests);
+            check_overviews(nemesis, leader.node, member.node, entries);
         }
     }
 }
 
-fn timeouts_of(member: &Member) -> Option<Timeouts> {
+pub(super) fn timeouts_of(member: &Member) -> Option<Timeouts> {
     Some(with_node!(member.host.state.handle()?, node => node.report().timeouts))
 }
 
@@ -92,8 +98,9 @@ fn is_voter(member: u64) -> bool {
 }
 
 /// A follower gets at least the heartbeats that it requests, and a voter also those that the leader
-/// needs. None gets more than any member requests.
-fn check_heartbeats(leader: u64, follower: u64, requested: &RequestedHeartbeats) {
+/// needs. None gets more than any member requests. A quiet one gets those of its idle interval, and
+/// the usual ones for a short time after each of the `requests`.
+fn check_heartbeats(leader: u64, follower: u64, requested: &RequestedHeartbeats, requests: u64) {
     let mut longest = requested.longest_by_member[&follower];
     if is_voter(follower) {
         longest = longest.min(requested.longest_by_member[&leader]);
@@ -109,18 +116,35 @@ fn check_heartbeats(leader: u64, follower: u64, requested: &RequestedHeartbeats)
     // Each period of check-quorum begins with a heartbeat, so that the responses have all of it.
     let timeout = activity::intervals(leader).election_timeout;
     let quorum_checks = occurrences(PERIOD, timeout, timeout);
-    let expected = *periodic.start()..=periodic.end() + quorum_checks.end();
+    let mut expected = *periodic.start()..=periodic.end() + quorum_checks.end();
+
+    let idle = [leader, follower].map(|member| activity::intervals(member).idle_heartbeat);
+    let idle_min = idle[0].min(idle[1]);
+    if idle_min > 2 * timeout {
+        let usual = in_whole_ticks(requested.shortest);
+        let quiet =
+            occurrences(PERIOD, idle_min.saturating_sub(usual + tick), idle[0].max(idle[1]));
+        let per_request = *occurrences(3 * timeout, usual, usual).end();
+
+        // The last request of the light load may still have an effect.
+        let max = quiet.end() + (requests + 1) * per_request;
+        expected = *quiet.start().min(expected.start())..=max.min(*expected.end());
+    } else if idle_min > tick {
+        expected = 1..=*expected.end();
+    }
     check_count(leader, Activity::Heartbeat(follower), expected, PERIOD);
 }
 
-/// Overviews have a maximum rate. A voter gets one after each of the leader's `entries`.
-fn check_overviews(leader: u64, follower: u64, entries: u64) {
-    let tick = activity::intervals(leader).tick;
-    let periodic = occurrences(PERIOD, tick * OVERVIEW_TICKS_MIN, tick * OVERVIEW_TICKS_MAX);
+/// Overviews have a maximum rate, and follow only the leader's `entries`. A voter gets one after
+/// each.
+fn check_overviews(nemesis: &Nemesis, leader: u64, follower: u64, entries: u64) {
+    let shortest = activity::intervals(leader).tick * OVERVIEW_TICKS_MIN;
+    let per_entry = nemesis.plan.settings.members + OVERVIEW_REPETITIONS;
+    let max = ((entries + 1) * per_entry).min(*occurrences(PERIOD, shortest, shortest).end());
 
     // The overviews of the first and the last entry may be outside the observation.
-    let min = if is_voter(follower) { entries.saturating_sub(2).max(*periodic.start()) } else { 0 };
-    check_count(leader, Activity::Overview(follower), min..=*periodic.end(), PERIOD);
+    let min = if is_voter(follower) { entries.saturating_sub(2) } else { 0 };
+    check_count(leader, Activity::Overview(follower), min..=max, PERIOD);
 }
 
 /// `log_time` checks that a leader appends enough clock entries.
@@ -146,9 +170,13 @@ fn check_announcements_arrived(leader: &Member, members: &[Member]) {
 }
 
 /// Checks the traffic with which a member maintains its links.
-fn check_links(nemesis: &Nemesis, member: u64) {
-    let intervals = ping_intervals(member, nemesis.plan.settings.members);
-    let pings = occurrences(PERIOD, *intervals.start(), *intervals.end());
+fn check_links(nemesis: &Nemesis, member: u64, requests: u64) {
+    // A relay's link carries the heartbeats of several followers, and may count as busy.
+    let is_quiet = Duration::from_micros(nemesis.plan.settings.idle_heartbeat) > PING_INTERVAL
+        && nemesis.plan.is_full_mesh()
+        && requests == 0;
+    let busy_max = *occurrences(PERIOD, PING_INTERVAL, PING_INTERVAL).end();
+    let pings = 0..=if is_quiet { QUIET_PINGS_MAX } else { busy_max };
     let announcements = occurrences(PERIOD, ANNOUNCEMENT_INTERVAL_MIN, Duration::MAX);
 
     for peer in configured(&nemesis.members).map(|peer| peer.node) {

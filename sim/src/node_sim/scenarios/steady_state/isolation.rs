@@ -1,11 +1,11 @@
 //! Silently cuts all links of one voter of a healthy cluster.
 //!
 //! Invariants:
-//! - The member notices within the keepalive timeout.
+//! - The member notices within three idle intervals and two keepalive timeouts.
 //! - It warns exactly once about each peer and about the leader, after 10 s.
 //! - It keeps redialling at the documented rate.
 
-use super::{ALARMS, RATES, check_count, occurrences, ping_intervals};
+use super::{ALARMS, RATES, check_count, occurrences, quiet};
 use crate::node_sim::context::activity::{self, Activity};
 use crate::node_sim::context::disturbances::{Disturbances, SAMPLE_INTERVAL};
 use crate::node_sim::context::findings::{count_event, ensure, report};
@@ -15,8 +15,10 @@ use crate::node_sim::world::member::{Member, configured};
 use std::time::Duration;
 use tokio::time::{Instant, sleep_until};
 
-/// The 1.5 s that a pong may take, and the time until the status and the election timer follow.
-const DETECTION_MARGIN: Duration = Duration::from_millis(4_500);
+/// The 2 s that the first link may take to respond, the same for the others, and the time until the
+/// status and the election timer follow.
+const DETECTION_MARGIN: Duration = Duration::from_secs(7);
+const SILENT_INTERVALS: u32 = 3;
 /// The bounds of the documented 10 s before a warning, which a member counts in whole ticks.
 const GRACE_MIN: Duration = Duration::from_millis(9_500);
 const GRACE_MAX: Duration = Duration::from_secs(12);
@@ -39,14 +41,15 @@ pub(super) async fn check(nemesis: &Nemesis) {
     for (from, to) in nemesis.links_of(|node| node == member.node) {
         nemesis.net.cut(from, to);
     }
-    observe(nemesis, member).await;
+
+    activity::reset_counts();
+    tokio::join!(biased; observe(nemesis, member), quiet::check_silent_voter(nemesis, member.node));
 }
 
 /// Observes a member whose links have just been cut. Gives no verdict if its database crashes.
 async fn observe(nemesis: &Nemesis, member: &Member) {
     let id = member.node;
     let cut_at = Instant::now();
-    activity::reset_counts();
 
     let has_crashed = || !member.is_up() || activity::count(id, Activity::Start) > 0;
     let peers = || configured(&nemesis.members).map(|peer| peer.node).filter(|peer| *peer != id);
@@ -57,7 +60,7 @@ async fn observe(nemesis: &Nemesis, member: &Member) {
         }
     };
 
-    let timeout = *ping_intervals(id, nemesis.plan.settings.members).end() + DETECTION_MARGIN;
+    let timeout = activity::intervals(id).idle_heartbeat * SILENT_INTERVALS + DETECTION_MARGIN;
     if !wait_until(timeout, SAMPLE_INTERVAL, || has_crashed() || reports_isolation(member)).await {
         return report!(ALARMS, "member {id} reports a peer or a leader {timeout:?} after a cut");
     }

@@ -182,12 +182,15 @@ fn check_read(member: u64, read: &ReadResult<Store>, min_index: u64, key: &str) 
 impl NodeClient {
     /// Reads a member's store with any consistency, and checks it. Returns the read's log index.
     pub(super) async fn read_store(&self, call: Call, random: &mut Random) -> Option<u64> {
+        const BOUND: std::time::Duration = std::time::Duration::from_millis(300);
+
         let node = requests::connect(self.member(call.at).running_store()?);
         let committed = with_model(Model::last_index);
         let (consistency, min_index) = random.pick(&[
             (Consistency::Linearizable, committed),
             (Consistency::Lease, committed),
             (Consistency::From(Index(committed)), committed),
+            (Consistency::Bounded(BOUND), log_time::last_index_before(BOUND)),
             (Consistency::Local, 0),
         ]);
 
