@@ -195,7 +195,9 @@ impl Raft {
 
     /// Advances the idle time of a leader, or the wait of a follower. Called on each tick.
     pub(crate) fn tick_quiet(&mut self) {
-        let Some(idle_ticks) = self.core.idle_ticks() else { return };
+        if self.core.idle_ticks().is_none() {
+            return;
+        }
         if let Role::Leader(leader) = &mut self.role {
             return self.core.tick_idleness(leader);
         }
@@ -214,7 +216,7 @@ impl Raft {
 
         if is_quiet {
             self.core.elapsed_ticks = 0;
-            if self.core.ticks_since_leader >= idle_ticks.saturating_mul(SILENT_INTERVALS) {
+            if self.core.ticks_since_leader >= self.quiet_wait_ticks() {
                 self.wake_with_leader();
             }
         }
@@ -229,8 +231,15 @@ impl Raft {
             return for_request;
         }
 
-        let wait_ticks = quiet.idle_ticks.saturating_mul(SILENT_INTERVALS);
-        for_request.min(wait_ticks.saturating_sub(*ticks_since_leader))
+        for_request.min(self.quiet_wait_ticks().saturating_sub(*ticks_since_leader))
+    }
+
+    /// Returns the silence of the leader after which a quiet follower wakes. A learner gets the
+    /// interval that it requests, whatever the leader's.
+    fn quiet_wait_ticks(&self) -> u32 {
+        let leader = self.leader().filter(|_| self.core.quiet.is_marked);
+        let shared = leader.and_then(|leader| self.core.shared_idle_ticks(leader.node));
+        shared.unwrap_or(self.core.quiet.idle_ticks).saturating_mul(SILENT_INTERVALS)
     }
 }
 
@@ -317,13 +326,17 @@ impl Core {
         deadlines.min().unwrap_or(NO_DEADLINE)
     }
 
-    /// Returns the interval that an idle leader can offer a follower: the shorter of their idle
-    /// intervals, if the follower lacks nothing and would otherwise get more heartbeats.
-    fn offered_interval(&self, progress: &Progress) -> Option<u32> {
-        let announced = self.peers.announcement(progress.member.node)?.idle_heartbeat_millis?;
-        let announced = u32::try_from(announced / self.config.tick_millis).unwrap_or(u32::MAX);
-        let interval = announced.min(self.idle_ticks()?);
+    /// Returns the shorter of the idle intervals of this member and `peer`, if both have one.
+    fn shared_idle_ticks(&self, peer: NodeId) -> Option<u32> {
+        let millis = self.peers.announcement(peer)?.idle_heartbeat_millis?;
+        let announced = u32::try_from(millis / self.config.tick_millis).unwrap_or(u32::MAX);
+        Some(announced.min(self.idle_ticks()?))
+    }
 
+    /// Returns the interval that an idle leader can offer a follower, if that lacks nothing and
+    /// would otherwise get more heartbeats.
+    fn offered_interval(&self, progress: &Progress) -> Option<u32> {
+        let interval = self.shared_idle_ticks(progress.member.node)?;
         let is_up_to_date = progress.matched == self.log.last().index;
         (is_up_to_date && interval > self.awake_interval(progress)).then_some(interval)
     }

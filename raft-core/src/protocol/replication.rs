@@ -150,7 +150,7 @@ impl Raft {
         }
     }
 
-    /// Whether a periodic round is worth starting. An idle leader skips those that reach nobody.
+    /// Whether a periodic round is worth starting. An idle leader skips one without a recipient.
     fn has_recipient_for_round(&self, round_interval: u32) -> bool {
         let Role::Leader(leader) = &self.role else { return false };
         let is_due = |progress| self.core.is_heartbeat_due(progress, round_interval);

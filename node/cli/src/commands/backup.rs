@@ -181,25 +181,22 @@ fn rewind(args: &BackupArgs, index: Index) -> Result<(), Failure> {
     download.finish(&args.file)
 }
 
-/// Runs `holm backup --rotate`: replays a member's whole log, and rotates the backups of that
-/// state.
+/// Runs `holm backup --rotate`: restores a member's newest state from its files, and rotates the
+/// backups of that state.
 fn rotate(args: &BackupArgs) -> Result<(), Failure> {
     if args.file.as_os_str() == "-" {
         return Err(Failure::usage("--rotate writes to a directory; name one in place of -"));
     }
 
     // The timer of the package runs for every member.
-    if let Some(path) = &args.config {
-        let config = settings::load(path, &settings::from_env(args.data_dir.as_deref())?)?.member;
-        if !has_data_on_disk(&config) {
-            let text =
-                format!("member {} stores no data on disk; no backup was saved\n", config.node);
-            return print(text.as_bytes());
-        }
+    let member = retained::load_member(args.config.as_deref(), args.data_dir.as_deref())?;
+    if let Some(config) = member.as_ref().filter(|config| !has_data_on_disk(config)) {
+        let text = format!("member {} stores no data on disk; no backup was saved\n", config.node);
+        return print(text.as_bytes());
     }
 
     let progress = Spinner::indefinite("replaying the log");
-    let log = retained::open(args.config.as_deref(), args.data_dir.as_deref())?;
+    let log = retained::open_member(member.as_ref(), args.data_dir.as_deref())?;
     let last = *log.range().end();
     let used_bytes = log.used_bytes();
     let replay = Replay::rewind(log, Store::default(), last)?;

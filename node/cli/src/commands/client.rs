@@ -395,7 +395,27 @@ impl ClientArgs {
         request: &ClientRequest,
         timeout: Duration,
     ) -> Result<ClientResponse, Failure> {
-        let retry = Retry::new(self.client()?, self.endpoints(), request, Mode::Request, timeout);
+        self.send_in_mode(request, Mode::Request, timeout).await
+    }
+
+    /// Like [`long_poll`](Self::long_poll), but a silent member is passed over after `period`.
+    #[cfg(unix)]
+    pub(super) async fn long_poll_for(
+        &self,
+        request: &ClientRequest,
+        period: Duration,
+    ) -> Result<ClientResponse, Failure> {
+        self.send_in_mode(request, Mode::LongPoll, period.min(self.timeout)).await
+    }
+
+    #[cfg(unix)]
+    async fn send_in_mode(
+        &self,
+        request: &ClientRequest,
+        mode: Mode,
+        timeout: Duration,
+    ) -> Result<ClientResponse, Failure> {
+        let retry = Retry::new(self.client()?, self.endpoints(), request, mode, timeout);
         let mut retry = retry.starting_at(self.preferred_endpoint.load(Relaxed));
         let result = retry.send().await;
         self.conclude(&retry, result, None)

@@ -2,24 +2,38 @@
 
 use super::{Failure, print_error, settings};
 use holm_runtime::storage::replay::RetainedLog;
-use holm_runtime::{ReplayError, Storage};
+use holm_runtime::{Config, ReplayError, Storage};
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
 /// Opens the log in `data_dir`, or else that of the member with the configuration file `config`.
 /// The environment counts only if both are absent.
 pub(super) fn open(config: Option<&Path>, data_dir: Option<&Path>) -> Result<RetainedLog, Failure> {
-    let variable = |name| std::env::var_os(name).filter(|path| !path.is_empty()).map(PathBuf::from);
-    let default_config = variable("HOLM_CONFIG").filter(|_| data_dir.is_none());
+    open_member(load_member(config, data_dir)?.as_ref(), data_dir)
+}
 
-    let Some(config) = config.or(default_config.as_deref()) else {
+/// Loads the settings of the member whose files [`open`] reads, unless it has only a directory.
+pub(super) fn load_member(
+    config: Option<&Path>,
+    data_dir: Option<&Path>,
+) -> Result<Option<Config>, Failure> {
+    let default_config = path_variable("HOLM_CONFIG").filter(|_| data_dir.is_none());
+    let Some(config) = config.or(default_config.as_deref()) else { return Ok(None) };
+    Ok(Some(settings::load(config, &settings::from_env(data_dir)?)?.member))
+}
+
+/// Opens the log of a loaded `member`, or else the one in `data_dir`.
+pub(super) fn open_member(
+    member: Option<&Config>,
+    data_dir: Option<&Path>,
+) -> Result<RetainedLog, Failure> {
+    let Some(config) = member else {
         let problem =
             "this command reads a member's files; name its data directory or its --config";
-        let data_dir = data_dir.map(PathBuf::from).or_else(|| variable("HOLM_DATA_DIR"));
+        let data_dir = data_dir.map(PathBuf::from).or_else(|| path_variable("HOLM_DATA_DIR"));
         return open_directory(&data_dir.ok_or_else(|| Failure::usage(problem))?);
     };
 
-    let config = settings::load(config, &settings::from_env(data_dir)?)?.member;
     let Storage::Disk(data_dir) = &config.storage else {
         let node = config.node;
         return Err(format!("member {node} keeps its log in memory; use another member").into());
@@ -28,6 +42,10 @@ pub(super) fn open(config: Option<&Path>, data_dir: Option<&Path>) -> Result<Ret
     let mut log = open_directory(data_dir)?;
     log.set_cluster(&config.cluster)?;
     Ok(log)
+}
+
+fn path_variable(name: &str) -> Option<PathBuf> {
+    std::env::var_os(name).filter(|path| !path.is_empty()).map(PathBuf::from)
 }
 
 fn open_directory(data_dir: &Path) -> Result<RetainedLog, Failure> {

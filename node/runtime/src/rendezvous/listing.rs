@@ -51,7 +51,7 @@ pub async fn wait_for_claim_end(node: &Handle, key: &str, token: u64) {
         (is_over && applied.index.0 >= token).then_some(())
     };
 
-    // An application's command can end the claim by its log time alone, and wakes nobody.
+    // An application's command can end the claim by its log time alone, and wakes no task.
     while timeout(EXPIRY_CHECK_INTERVAL, node.system.wait_for(has_ended)).await.is_err() {}
 }
 

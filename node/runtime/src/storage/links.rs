@@ -69,19 +69,24 @@ pub(crate) async fn transport_config(
             write_batch_bytes: limit::value(Limit::WriteBatchBytes, limits.write_batch_bytes),
             ..limits
         },
-        timing: transport_timing(env),
+        timing: transport_timing(config, env),
         relaying,
         seed,
         security: transport_security(config),
     })
 }
 
+/// The longest time for which a long election timeout keeps a silent link connected.
+const STALL_MAX: Duration = Duration::from_secs(30);
 /// The interval between pings, and the timeout of a dial, in a test cluster that skips idle ticks.
 const TEST_CLUSTER_INTERVAL: Duration = Duration::from_secs(300);
 
 /// Returns the transport's timing.
-fn transport_timing(env: &Environment) -> transport::Timing {
+fn transport_timing(config: &Config, env: &Environment) -> transport::Timing {
+    // A long election timeout may be meant for a link that stalls, which must then stay connected.
     let mut timing = transport::Timing::default();
+    let election_timeout = config.tick.saturating_mul(config.election_ticks);
+    timing.keepalive_timeout = election_timeout.clamp(timing.keepalive_timeout, STALL_MAX);
 
     // Every fault in a test cluster closes its connections, so no timer has to detect one.
     if env.clock.holm_test_activity().is_some() {

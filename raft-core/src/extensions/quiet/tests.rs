@@ -106,6 +106,11 @@ fn request_shortens_the_wait_for_a_silent_leader() {
 #[test]
 fn silent_leader_is_replaced_and_steps_down_after_three_intervals() {
     let mut cluster = quiet(Cluster::led(3, &[], 0));
+
+    // The leader's shorter interval counts.
+    for node in [2, 3] {
+        set_idle_ticks(&mut cluster, node, 25 * IDLE_TICKS);
+    }
     cluster.run_until(|cluster| cluster.heartbeats_to(2) > 0);
     cluster.run(20);
     silence_leader(&mut cluster);

@@ -24,12 +24,15 @@ pub(super) async fn rotate<S: StateMachine>(
     node: &Node<S>,
     seed: u64,
 ) -> Result<Option<Backup>, Error> {
-    let (id, applied) = (node.id(), node.status_now().applied);
+    let id = node.id();
+    let applied = node.status_now().applied;
+
     let new_disk = || SimDisk::new(id, SimDisk::inline_runner());
     let disk =
         Directories::with(|Directories(disks)| disks.entry(id).or_insert_with(new_disk).clone());
 
-    let (handle, directory) = (node.handle(), disk.attach());
+    let handle = node.handle();
+    let directory = disk.attach();
     let rotated = request!(once node, handle.rotate_backups_on(move || Ok(directory))).await?;
 
     let file = disk.after_power_cut(seed).attach().open(&rotated.file_name);

@@ -28,6 +28,8 @@ const POLL_INTERVAL_MIN: Duration = Duration::from_millis(10);
 const TURN_TIMEOUT: Duration = Duration::from_secs(2);
 /// The time after which a waiter's member must confirm again that it reaches a quorum.
 const CONFIRMATION_INTERVAL: Duration = Duration::from_secs(5);
+/// The longest time for which a member that has failed silently delays a waiter.
+const LONG_POLL_PERIOD: Duration = Duration::from_secs(4);
 /// The time for which an interrupted waiter awaits a response, which may grant it the lock.
 const LAST_RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -225,13 +227,13 @@ impl<'a> Waiter<'a> {
 
     /// Waits until the holder with `token` is gone, or the reads may be stale.
     async fn wait_for_release(&mut self, token: u64) {
-        let mut confirmed_at = now();
-        let since = confirmed_at;
+        let since = now();
+        let mut poll_until = Duration::ZERO;
         while self.has_time() && interrupt::received().is_none() && self.queue.keep_place().await {
             // The member may hold the request for longer than this waiter has time.
             let until = self.queue.renew_at().min(self.deadline.unwrap_or(Duration::MAX));
             let is_held = tokio::select! {
-                holder = self.next_token(token, &mut confirmed_at) => holder == Some(token),
+                holder = self.next_token(token, &mut poll_until) => holder == Some(token),
                 () = sleep(until.saturating_sub(now())) => true,
                 () = interrupt::wait() => return,
             };
@@ -246,18 +248,21 @@ impl<'a> Waiter<'a> {
 
     /// Returns the holder's fencing token once it is no longer `token`, or after some seconds.
     /// Returns `None` if there is no holder, or no member with a quorum has responded.
-    async fn next_token(&self, token: u64, confirmed_at: &mut Duration) -> Option<u64> {
-        let path = format!("{}?while_token={token}", self.holder_path());
-        let request = Consistency::bounded(CONFIRMATION_INTERVAL).read(path);
-        let response = self.args.client_args.long_poll(&request).await.ok()?;
-        if response.status != StatusCode::BAD_REQUEST {
-            return holder_token(response).ok()?;
-        }
+    ///
+    /// A member of 0.1.6 can't hold the request, and a slow link may need more time for the
+    /// confirmation. The member is then confirmed separately, and polled until `poll_until`.
+    async fn next_token(&self, token: u64, poll_until: &mut Duration) -> Option<u64> {
+        if now() >= *poll_until {
+            let path = format!("{}?while_token={token}", self.holder_path());
+            let request = Consistency::bounded(CONFIRMATION_INTERVAL).read(path);
+            let response = self.args.client_args.long_poll_for(&request, LONG_POLL_PERIOD).await;
+            if let Some(response) = response.ok().filter(|it| it.status != StatusCode::BAD_REQUEST)
+            {
+                return holder_token(response).ok()?;
+            }
 
-        // A member of 0.1.6 can't wait, and is polled instead.
-        if now() >= *confirmed_at + CONFIRMATION_INTERVAL {
             self.confirm_member().await.ok().filter(|is_confirmed| *is_confirmed)?;
-            *confirmed_at = now();
+            *poll_until = now() + CONFIRMATION_INTERVAL;
         }
         self.read_token().await.ok()?
     }
