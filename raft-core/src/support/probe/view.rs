@@ -88,6 +88,10 @@ impl<'a> View<'a> {
         self.0.core.idle_ticks().unwrap_or(0)
     }
 
+    pub fn is_quiet_follower(self) -> bool {
+        self.0.is_quiet_follower()
+    }
+
     /// Whether a leader sends only rare heartbeats to this voter, or is that voter.
     pub fn is_quiet_voter(self, node: NodeId) -> bool {
         self.leader().is_some_and(|leader| self.0.core.is_quiet_voter(leader, node))

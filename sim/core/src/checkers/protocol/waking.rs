@@ -1,11 +1,11 @@
-//! A quiet member wakes when a client or a peer needs a leader. A leader that wakes gives its
-//! followers a whole election timeout to respond.
+//! A quiet member wakes when a client or a peer needs a leader. It grants no pre-vote before its
+//! leader could respond, and a leader that wakes gives its followers a whole election timeout.
 
 use crate::checkers::contact::Contact;
 use crate::checkers::replication::is_quorum;
 use crate::checkers::{Check, ensure};
 use holm_raft_core::probe::View;
-use holm_raft_core::{Body, Index, Input, Message, Raft, Term};
+use holm_raft_core::{Ballot, Body, Index, Input, Message, Outbound, Raft, Term};
 
 /// The documented idle intervals for which each end of a quiet link waits for the other.
 const SILENT_INTERVALS: u64 = 3;
@@ -13,10 +13,17 @@ const SILENT_INTERVALS: u64 = 3;
 /// What has been observed of a member since its start. Times are in its own ticks.
 #[derive(Clone, Default)]
 pub(super) struct Waking {
-    /// The length of the outbox before the pre-vote that is being handled.
-    queued_before_pre_vote: Option<usize>,
+    /// The pre-vote that is being handled.
+    pre_vote: Option<PreVote>,
     /// The latest request to this member as the leader of a quiet quorum.
     request: Option<Request>,
+}
+
+#[derive(Clone, Copy)]
+struct PreVote {
+    /// The length of the outbox before it.
+    queued_before: usize,
+    was_quiet: bool,
 }
 
 #[derive(Clone, Copy)]
@@ -60,15 +67,26 @@ impl Waking {
     pub(super) fn before_message(&mut self, raft: &Raft, message: &Message) {
         let is_pre_vote = matches!(message.body, Body::PreVote { .. })
             && message.term >= raft.status_summary().term;
-        self.queued_before_pre_vote = is_pre_vote.then(|| View(raft).outbox().0.len());
+        self.pre_vote = is_pre_vote.then(|| PreVote {
+            queued_before: View(raft).outbox().0.len(),
+            was_quiet: View(raft).is_quiet_follower(),
+        });
     }
 
     /// Records a pre-vote to which the member has responded, and checks that a leader that has just
     /// woken is still in office.
     pub(super) fn after_step(&mut self, raft: &Raft, contact: &mut Contact, now: u64) -> Check {
         let view = View(raft);
-        if self.queued_before_pre_vote.take().is_some_and(|before| view.outbox().0.len() > before) {
+        let me = view.config().me.node;
+        let (queued, _) = view.outbox();
+        if let Some(pre_vote) = self.pre_vote.take()
+            && let Some(Outbound::Message(response)) = queued[pre_vote.queued_before..].last()
+        {
             contact.record_waking(now);
+            let is_early = pre_vote.was_quiet && response.body == Body::PreVoted(Ballot::Granted);
+            ensure((!is_early).into(), "a quiet follower asks its leader first", || {
+                format!("member {me} grants a pre-vote without having waited for its leader")
+            })?;
         }
 
         // A handover and a change of the voters are other reasons to step down.
@@ -81,7 +99,6 @@ impl Waking {
 
         let is_withdrawn = view.variables().is_withdrawn;
         ensure((view.round().is_some() || is_withdrawn).into(), "a waking leader stays", || {
-            let me = view.config().me.node;
             format!(
                 "member {me} steps down {} ticks after a request has woken it",
                 now - request.at
