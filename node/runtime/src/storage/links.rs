@@ -76,17 +76,20 @@ pub(crate) async fn transport_config(
     })
 }
 
-/// The longest time for which a long election timeout keeps a silent link connected.
+/// The number of heartbeat intervals for which a link may stall.
+const STALL_HEARTBEATS: u32 = 5;
+/// The longest stall that a long heartbeat interval allows.
 const STALL_MAX: Duration = Duration::from_secs(30);
 /// The interval between pings, and the timeout of a dial, in a test cluster that skips idle ticks.
 const TEST_CLUSTER_INTERVAL: Duration = Duration::from_secs(300);
 
 /// Returns the transport's timing.
 fn transport_timing(config: &Config, env: &Environment) -> transport::Timing {
-    // A long election timeout may be meant for a link that stalls, which must then stay connected.
+    // A long heartbeat interval may be meant for a link that stalls, which must stay connected.
     let mut timing = transport::Timing::default();
-    let election_timeout = config.tick.saturating_mul(config.election_ticks);
-    timing.keepalive_timeout = election_timeout.clamp(timing.keepalive_timeout, STALL_MAX);
+    let ticks = config.heartbeat_ticks.saturating_mul(STALL_HEARTBEATS);
+    let stall = config.tick.saturating_mul(ticks).min(STALL_MAX);
+    timing.keepalive_timeout += stall.saturating_sub(timing.keepalive_interval);
 
     // Every fault in a test cluster closes its connections, so no timer has to detect one.
     if env.clock.holm_test_activity().is_some() {
