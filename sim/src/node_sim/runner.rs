@@ -43,8 +43,9 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// The simulated time that a run may take beyond the times in its plan.
-const EXTRA_TIME: Duration = Duration::from_secs(1_200);
+/// The simulated time that a run may take beyond the times in its plan, including an hour in
+/// which it observes a quiet cluster.
+const EXTRA_TIME: Duration = Duration::from_mins(80);
 /// The most recovery timeouts that a run may take in total.
 const RECOVERY_STEPS_MAX: u64 = 20;
 /// The timeout for forming the cluster.

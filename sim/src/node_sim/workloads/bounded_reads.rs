@@ -28,7 +28,7 @@ impl NodeClient {
         let bound = Duration::from_millis(BOUNDS_MS[choice]);
 
         // A member measures the bound on its own clock, which may be slower than it can allow for.
-        let is_beyond_drift = self.plan.settings.mode == Mode::BeyondDrift;
+        let is_beyond_drift = self.plan().settings.mode == Mode::BeyondDrift;
         let promised = if is_beyond_drift { bound * SLOWEST_CLOCK } else { bound };
 
         for _ in 0..READS {

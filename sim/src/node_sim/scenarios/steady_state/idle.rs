@@ -38,6 +38,8 @@ const LINK_STATE_RECORDS_MAX: u64 = 2;
 struct RequestedHeartbeats {
     shortest: u64,
     longest_by_member: BTreeMap<u64, u64>,
+    /// Each member's longest election timeout, which a slow link or disk may have raised.
+    election_timeouts: BTreeMap<u64, u64>,
 }
 
 pub(super) async fn check(nemesis: &Nemesis) {
@@ -78,15 +80,23 @@ pub(super) fn timeouts_of(member: &Member) -> Option<Timeouts> {
 /// Waits for [`PERIOD`], and samples the heartbeat intervals, which follow the round trips.
 async fn observe(members: &[Member]) -> RequestedHeartbeats {
     let end = Instant::now() + PERIOD;
-    let mut requested =
-        RequestedHeartbeats { shortest: u64::MAX, longest_by_member: BTreeMap::new() };
+    let mut requested = RequestedHeartbeats {
+        shortest: u64::MAX,
+        longest_by_member: BTreeMap::new(),
+        election_timeouts: BTreeMap::new(),
+    };
 
     while Instant::now() < end {
         for member in configured(members) {
-            let Some(Timeouts { heartbeat_ms, .. }) = timeouts_of(member) else { continue };
+            let Some(Timeouts { heartbeat_ms, election_timeout_ms, .. }) = timeouts_of(member)
+            else {
+                continue;
+            };
             requested.shortest = requested.shortest.min(heartbeat_ms);
             let longest = requested.longest_by_member.entry(member.node).or_default();
             *longest = heartbeat_ms.max(*longest);
+            let timeout = requested.election_timeouts.entry(member.node).or_default();
+            *timeout = election_timeout_ms.max(*timeout);
         }
         sleep(SAMPLE_INTERVAL).await;
     }
@@ -124,7 +134,8 @@ fn check_heartbeats(leader: u64, follower: u64, requested: &RequestedHeartbeats,
         let usual = in_whole_ticks(requested.shortest);
         let quiet =
             occurrences(PERIOD, idle_min.saturating_sub(usual + tick), idle[0].max(idle[1]));
-        let per_request = *occurrences(3 * timeout, usual, usual).end();
+        let raised_timeout = Duration::from_millis(requested.election_timeouts[&leader]);
+        let per_request = *occurrences(2 * timeout + raised_timeout, usual, usual).end();
 
         // The last request of the light load may still have an effect.
         let max = quiet.end() + (requests + 1) * per_request;
