@@ -176,7 +176,6 @@ async fn fetch(
     path: &str,
     consistency: Consistency,
 ) -> Result<Changes, Failure> {
-    // The path already has a query string, so the parameter is appended with `&`.
     let request = consistency.read(path);
     fetch_json(client_args, &with_courier(courier, request)).await
 }

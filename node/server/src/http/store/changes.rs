@@ -98,17 +98,8 @@ pub(crate) async fn changes(
     RawQuery(query): RawQuery,
     Extension(grant): Extension<Grant>,
 ) -> Result<PageResponse, Problem> {
-    let allowed_params = [
-        "prefix",
-        "key",
-        "since",
-        "of",
-        "values",
-        "consistency",
-        "at_least",
-        "max_staleness_ms",
-        "timeout_ms",
-    ];
+    let allowed_params =
+        [&["prefix", "key", "since", "of", "values"][..], &Query::READ_PARAMS].concat();
     let query = Query::parse(query.as_deref(), &allowed_params)?;
     let selection = Selection::new(&grant, query.key_filter()?)?;
     let has_values = query.get("values").is_none() || query.flag("values")?;

@@ -118,8 +118,7 @@ pub(crate) async fn list(
     RawQuery(query): RawQuery,
     Extension(grant): Extension<Grant>,
 ) -> Result<Response, Problem> {
-    let allowed_params =
-        ["prefix", "after", "consistency", "at_least", "max_staleness_ms", "timeout_ms"];
+    let allowed_params = [&["prefix", "after"][..], &Query::READ_PARAMS].concat();
     let query = Query::parse(query.as_deref(), &allowed_params)?;
     let prefixes = grant.narrow(query.prefix()?)?;
     let after = query.after().map(String::from);

@@ -106,7 +106,7 @@ pub(in crate::http) async fn list(
     RawQuery(query): RawQuery,
 ) -> Result<Response, Problem> {
     let name = input::path_name(path, NAME_BYTES_MAX)?;
-    let params = ["after", "consistency", "at_least", "max_staleness_ms", "timeout_ms"];
+    let params = [&["after"][..], &Query::READ_PARAMS].concat();
     let query = Query::parse(query.as_deref(), &params)?;
     let after: u64 = query.after().unwrap_or("0").parse().map_err(|_| {
         Problem::bad_request("after is not a number", "use the number of the last request received")
