@@ -43,9 +43,8 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// The simulated time that a run may take beyond the times in its plan, including an hour in
-/// which it observes a quiet cluster.
-const EXTRA_TIME: Duration = Duration::from_mins(80);
+/// The simulated time that a run may take beyond the times in its plan.
+const EXTRA_TIME: Duration = Duration::from_secs(1_200);
 /// The most recovery timeouts that a run may take in total.
 const RECOVERY_STEPS_MAX: u64 = 20;
 /// The timeout for forming the cluster.
@@ -139,7 +138,8 @@ fn run_on_current_thread(plan: &Plan) {
         );
         let durations = plan.steps.iter().filter_map(|(_, step)| step.action.duration());
         let fault_time: Duration = durations.map(Duration::from_micros).sum();
-        runtime.set_time_limit(planned + 2 * fault_time + EXTRA_TIME);
+        let lossy_time = steady_state::lossy_period(settings.seed);
+        runtime.set_time_limit(planned + 2 * fault_time + lossy_time + EXTRA_TIME);
         runtime.block_on(simulate(plan));
     });
 }

@@ -10,6 +10,8 @@ mod idle;
 mod isolation;
 mod quiet;
 
+pub(crate) use quiet::lossy_period;
+
 use crate::node_sim::checkers::log_time;
 use crate::node_sim::context::activity::{self, Activity};
 use crate::node_sim::context::disturbances::{Disturbances, SAMPLE_INTERVAL};
@@ -162,4 +164,9 @@ fn occurrences(period: Duration, shortest: Duration, longest: Duration) -> Range
     let min = count(longest);
     let max = count(shortest) + 1;
     min - min.div_ceil(TOLERANCE_DIVISOR)..=max + max / TOLERANCE_DIVISOR
+}
+
+/// Returns how often the members have done something since the counts were reset.
+fn total(members: &[Member], activity: Activity) -> u64 {
+    members.iter().map(|member| activity::count(member.node, activity)).sum()
 }

@@ -27,7 +27,7 @@ impl NodeClient {
         let choice = usize::try_from(node.random() % BOUNDS_MS.len() as u64).expect("small value");
         let bound = Duration::from_millis(BOUNDS_MS[choice]);
 
-        // A member measures the bound on its own clock, which may be slower than it can allow for.
+        // The bound runs on the member's own clock, which may be slower than the manual allows.
         let is_beyond_drift = self.plan().settings.mode == Mode::BeyondDrift;
         let promised = if is_beyond_drift { bound * SLOWEST_CLOCK } else { bound };
 

@@ -7,6 +7,7 @@
 //!   succeeds at once if that election has a winner.
 
 use super::idle::timeouts_of;
+use super::total;
 use crate::node_sim::context::activity::{self, Activity};
 use crate::node_sim::context::disturbances::{Disturbances, SAMPLE_INTERVAL};
 use crate::node_sim::context::findings::{count_event, ensure};
@@ -30,14 +31,14 @@ const RETRY_PAUSE: Duration = Duration::from_millis(10);
 /// The messages and syncs of an election and of two commits, and the delay of the samples.
 const EXCHANGE_TIME_MAX: Duration = Duration::from_millis(400);
 
-/// Returns how often the members have done something since the counts were reset.
-fn total(members: &[Member], activity: Activity) -> u64 {
-    members.iter().map(|member| activity::count(member.node, activity)).sum()
-}
-
 /// Returns whether a simulated database has crashed a member since the counts were reset.
 fn has_crashed(members: &[Member]) -> bool {
     total(members, Activity::Start) > 0 || !configured(members).all(Member::is_up)
+}
+
+/// Returns the time for which the run with this seed observes the lossy links.
+pub(crate) const fn lossy_period(seed: u64) -> Duration {
+    if seed.is_multiple_of(HOUR_ONE_IN) { Duration::from_hours(1) } else { BRIEF_PERIOD }
 }
 
 /// Lets all links lose packets, and then restores them. A request ends the observation.
@@ -63,8 +64,8 @@ pub(super) async fn check_lossy_links(nemesis: &Nemesis) {
         nemesis.net.set_quality(link.from, link.to, quality);
     }
 
-    let is_long = settings.seed.is_multiple_of(HOUR_ONE_IN);
-    let period = if is_long { Duration::from_hours(1) } else { BRIEF_PERIOD };
+    let period = lossy_period(settings.seed);
+    let is_long = period > BRIEF_PERIOD;
     let has_ended = || is_over() || cluster::highest_term() != term;
     if !wait_until(period, IDLE_INTERVAL_MIN, has_ended).await {
         count_event(if is_long { "idle hours with loss" } else { "idle periods with loss" });
