@@ -9,9 +9,9 @@
 //! 3. A follower *wakes*, and restarts its timer, at a request, a pre-vote, the end of its
 //!    connection to the leader, or the end of those intervals. It then refuses pre-votes for a
 //!    whole timeout, in which a live leader can respond.
-//! 4. A follower whose leader is overdue sends the voters a *wake-up*, so that their timers run
-//!    together with its own. A wake-up is a heartbeat response that confirms no round, which a
-//!    witness may send, and which older versions ignore.
+//! 4. If the leader's message is then overdue, the follower sends the voters a *wake-up*, so that
+//!    their timers run together with its own. A wake-up is a heartbeat response that confirms no
+//!    round, which a witness may send, and which older versions ignore.
 //! 5. A leader wakes at a request, a pre-vote or a wake-up, and sends unmarked heartbeats at once.
 
 #[cfg(test)]
@@ -209,7 +209,7 @@ impl Raft {
         *unanswered_ticks = unanswered_ticks.map(|ticks| ticks + 1);
 
         let is_overdue = unanswered_ticks.take_if(|ticks| *ticks >= overdue_ticks).is_some()
-            || (!is_quiet && core.ticks_since_leader == overdue_ticks);
+            || (core.quiet.has_woken && core.ticks_since_leader == overdue_ticks);
         if is_overdue && self.leader().is_some() {
             self.core.wake_voters();
         }

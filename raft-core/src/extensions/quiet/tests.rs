@@ -147,6 +147,18 @@ fn follower_with_a_bad_link_deposes_no_leader() {
 }
 
 #[test]
+fn late_heartbeats_of_a_busy_leader_cause_no_wake_up() {
+    let mut cluster = quiet(Cluster::led(3, &[], 0));
+    cluster.propose(1);
+    cluster.run(50);
+
+    cluster.is_lost = |message| message.from == id(1);
+    cluster.sent.clear();
+    cluster.run(100);
+    assert!(!cluster.sent.iter().any(|message| message.body == super::WAKE_UP));
+}
+
+#[test]
 fn witness_counts_only_unanswered_heartbeats() {
     let is_active =
         |cluster: &Cluster| cluster.members[&1].raft.witness_status().unwrap().is_active;
