@@ -347,6 +347,12 @@ impl Context {
             && !self.awaits_state
             && !self.lacks_space;
         announcement.can_follow = self.can_follow();
+
+        // The core knows only of a full log. Peers must count on no quorum with this disk either.
+        if self.lacks_space {
+            announcement.sync_millis = Some(u64::MAX);
+            announcement.quorum_sync_millis = Some(u64::MAX);
+        }
         announcement
     }
 
