@@ -91,7 +91,12 @@ impl Nemesis {
             !Excuse::SingleCopy.applies_if(!self.is_redundant()) && self.has_quorum_without(member)
         };
 
+        // A founder that the separate cluster calls gives up its backup, and so has no vote.
+        let is_restoring = self.plan.has_action("restore")
+            && configured(&self.members).any(|it| !configurations::is_in_log(it.node, it.node));
+
         !has_procedure(member.node)
+            && !Excuse::AwaitsBackup.applies_if(is_restoring)
             && (self.reserve_non_member(member.node).is_some()
                 || is_dispensable() && member.host.try_reserve())
     }

@@ -17,6 +17,8 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// The documented time after which a link without traffic is pinged, so that its cut shows.
+const UNUSED_LINK_SILENCE: Duration = Duration::from_secs(30);
 
 const LIVENESS: &str = "liveness";
 const ROUTES_CORRECT: &str = "status shows actual routes";
@@ -43,7 +45,7 @@ impl Nemesis {
             if !Excuse::NoRecentDatabase.applies_if(self.is_database_cut_off()) {
                 self.check_liveness().await;
             }
-            self.check_routes().await;
+            self.check_routes_within(UNUSED_LINK_SILENCE + self.recovery_timeout()).await;
             for (one, other) in cut_links {
                 self.net.heal_link(one, other);
             }
@@ -153,7 +155,10 @@ impl Nemesis {
 
     /// Waits until every member's status shows the correct route to every other member.
     pub(super) async fn check_routes(&self) {
-        let timeout = self.recovery_timeout();
+        self.check_routes_within(self.recovery_timeout()).await;
+    }
+
+    async fn check_routes_within(&self, timeout: Duration) {
         let mismatch = || {
             let reachability = self.known_reachability();
             let mut members =

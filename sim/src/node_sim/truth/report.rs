@@ -12,6 +12,7 @@ use crate::node_sim::context::findings::{event_count, may_be_corrupt};
 use crate::node_sim::context::running::muted;
 use crate::node_sim::context::{activity, cluster};
 use crate::node_sim::schedule::STATE_VERSION;
+use crate::node_sim::world::any_node::with_node;
 use crate::node_sim::world::disk_faults::{has_fault, sync_time, was_full};
 use crate::node_sim::world::host::CLUSTER_NAME;
 use crate::node_sim::world::member::{Member, configured};
@@ -289,6 +290,14 @@ fn compare_history(member: &Member, report: &MemberReport) -> Verdict {
     unless(!has_history, "the member has none")?;
 
     if has_fault(member.node) || may_be_corrupt() {
+        return Ok(());
+    }
+
+    // A member does not count on an older snapshot that it has failed to read at its start.
+    let handle = member.host.state.handle();
+    let distrusts_snapshot = handle
+        .is_some_and(|node| with_node!(node, node => node.metrics().corruptions["snapshot"] > 0));
+    if distrusts_snapshot && history.first_index == report.status.snapshot {
         return Ok(());
     }
 
