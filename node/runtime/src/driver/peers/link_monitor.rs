@@ -36,6 +36,7 @@ pub(crate) struct LinkMonitor {
     links: BTreeMap<NodeId, PeerLink>,
     sent: BTreeMap<NodeId, SentAnnouncement>,
     repetition: Repetition,
+    had_leader: bool,
     /// The peers that this member has ever told of a problem, or as a voter of its slow disk.
     alarmed: BTreeSet<NodeId>,
     /// The latest tick at which data was in transit to or from a responsive peer.
@@ -204,7 +205,12 @@ impl LinkMonitor {
         let members = voters.chain(leader).map(|member| member.node);
         let recipients = members.chain(learners).chain(candidates).chain(alarmed);
 
+        // A member that can't campaign would send nothing, and so not notice a dead link.
         let now_ms = cx.uptime_ms();
+        if std::mem::replace(&mut self.had_leader, leader.is_some()) && leader.is_none() {
+            self.repetition.restart(now_ms);
+        }
+
         let repeats = self.repetition.take_turn(cx.transport.link_changes(), now_ms);
         let recipients: BTreeSet<_> =
             recipients.filter(|node| self.links.contains_key(node)).collect();
