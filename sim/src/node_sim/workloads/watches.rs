@@ -159,12 +159,22 @@ impl Mirror {
             Ok(None) => {}
             Err(_) => {
                 // If the table has changed by now, the watch must fire at once.
-                let current =
-                    request!(idempotent node.read_local(|register| register.latest().revision()))
-                        .await;
-                let is_newer = current.is_ok_and(|current| current.value > revision);
-                if is_newer
-                    && timeout(READY_TIMEOUT, request!(patient node, watch.next())).await.is_err()
+                let is_newer = async || {
+                    let current = request!(idempotent node.read_local(|register| register.latest().revision())).await;
+                    current.is_ok_and(|current| current.value > revision)
+                };
+
+                // The watch may queue behind other work, but not for longer than a later read.
+                let is_overtaken = async {
+                    let has_read = is_newer().await;
+                    sleep(READY_TIMEOUT).await;
+                    has_read
+                };
+                if is_newer().await
+                    && tokio::select! { biased;
+                        _ = request!(patient node, watch.next()) => false,
+                        is_overtaken = is_overtaken => is_overtaken,
+                    }
                 {
                     report!(
                         WATCH_WAKES,
