@@ -242,7 +242,9 @@ impl Handle {
 
         let busy = Duration::from_millis(self.report.read().applier_busy_ms);
         match self.request_error(deadline, failure) {
-            Error::Unavailable { waited } if was_ready && busy > BUSY_MIN.max(waited / 2) => {
+            Error::Unavailable { waited }
+                if was_ready && busy.min(waited) > BUSY_MIN && busy > waited / 2 =>
+            {
                 Error::StateUnavailable { problem: StateProblem::Stalled }
             }
             Error::Unavailable { .. } if is_held_back => Error::DiskFull,
