@@ -95,6 +95,14 @@ pub(crate) fn count(member: u64, activity: Activity) -> u64 {
     })
 }
 
+/// Returns the same for all members together.
+pub(crate) fn total(activity: Activity) -> u64 {
+    Activities::with(|activities| {
+        let counts = activities.counts.iter().filter(|((_, kind), _)| *kind == activity);
+        counts.map(|(_, occurrences)| occurrences.count).sum()
+    })
+}
+
 /// Returns the longest pause after any of the counted occurrences, including the current pause.
 pub(crate) fn longest_pause(member: u64, activity: Activity) -> Option<Duration> {
     Activities::with(|activities| {

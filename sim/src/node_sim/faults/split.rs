@@ -7,6 +7,7 @@
 use super::{Nemesis, Planned};
 use crate::common::excuse::Excuse;
 use crate::node_sim::checkers::split_alarm::NAME as REPORTED;
+use crate::node_sim::context::activity::{self, Activity};
 use crate::node_sim::context::conditions::{is_witness, uses_databases};
 use crate::node_sim::context::findings::{count_event, ensure, report};
 use crate::node_sim::context::{configurations, wait_until};
@@ -123,7 +124,10 @@ impl Nemesis {
 
         let end = Instant::now() + duration;
         let mut disturbed_at = Instant::now();
-        let mut last_fault_end = self.disturbed_at.get();
+
+        // A client's shutdown restarts a member too.
+        let starts = || activity::total(Activity::Start);
+        let mut last_disturbance = (self.disturbed_at.get(), starts());
         while Instant::now() < end {
             self.prolong_faults(0);
             let formed = separate::node(id).filter(|node| node.status().borrow().formed);
@@ -135,9 +139,9 @@ impl Nemesis {
             });
 
             // A restart may begin and end between two samples.
-            let is_undisturbed =
-                self.is_only_fault(member) && self.disturbed_at.get() == last_fault_end;
-            last_fault_end = self.disturbed_at.get();
+            let disturbance = (self.disturbed_at.get(), starts());
+            let is_undisturbed = self.is_only_fault(member) && disturbance == last_disturbance;
+            last_disturbance = disturbance;
             match formed.filter(|_| is_undisturbed) {
                 Some(_) if disturbed_at.elapsed() < self.recovery_timeout() / 4 => {}
                 Some(node) => check_reports(&node, &self.contacts(id, cause)),

@@ -165,8 +165,3 @@ fn occurrences(period: Duration, shortest: Duration, longest: Duration) -> Range
     let max = count(shortest) + 1;
     min - min.div_ceil(TOLERANCE_DIVISOR)..=max + max / TOLERANCE_DIVISOR
 }
-
-/// Returns how often the members have done something since the counts were reset.
-fn total(members: &[Member], activity: Activity) -> u64 {
-    members.iter().map(|member| activity::count(member.node, activity)).sum()
-}

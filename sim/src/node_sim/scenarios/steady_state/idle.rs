@@ -4,7 +4,7 @@
 //! - Each kind of periodic message has its documented rate.
 //! - There is no election, no dial, no warning and no alarm.
 
-use super::{ALARMS, RATES, check_count, occurrences, total};
+use super::{ALARMS, RATES, check_count, occurrences};
 use crate::node_sim::checkers::log_time::{self, CLOCK_ENTRY_TICKS};
 use crate::node_sim::context::activity::{self, Activity};
 use crate::node_sim::context::disturbances::{Disturbances, SAMPLE_INTERVAL};
@@ -59,7 +59,7 @@ pub(super) async fn check(nemesis: &Nemesis) {
         return report!(RATES, "the leadership of term {term} has ended without a fault");
     };
     let entries = log_time::last_index() - first_index;
-    let requests = total(members, Activity::Request);
+    let requests = activity::total(Activity::Request);
     check_clock_entries(leader.node, entries);
     check_announcements_arrived(leader, members);
 

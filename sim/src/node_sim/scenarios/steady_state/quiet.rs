@@ -7,7 +7,6 @@
 //!   succeeds at once if that election has a winner.
 
 use super::idle::timeouts_of;
-use super::total;
 use crate::node_sim::context::activity::{self, Activity};
 use crate::node_sim::context::disturbances::{Disturbances, SAMPLE_INTERVAL};
 use crate::node_sim::context::findings::{count_event, ensure};
@@ -33,7 +32,7 @@ const EXCHANGE_TIME_MAX: Duration = Duration::from_millis(400);
 
 /// Returns whether a simulated database has crashed a member since the counts were reset.
 fn has_crashed(members: &[Member]) -> bool {
-    total(members, Activity::Start) > 0 || !configured(members).all(Member::is_up)
+    activity::total(Activity::Start) > 0 || !configured(members).all(Member::is_up)
 }
 
 /// Returns the time for which the run with this seed observes the lossy links.
@@ -52,7 +51,7 @@ pub(super) async fn check_lossy_links(nemesis: &Nemesis) {
     // The cluster must have become quiet before the first loss.
     activity::reset_counts();
     let term = cluster::highest_term();
-    let is_over = || total(members, Activity::Request) > 0 || has_crashed(members);
+    let is_over = || activity::total(Activity::Request) > 0 || has_crashed(members);
     if wait_until(2 * IDLE_INTERVAL_MIN, SAMPLE_INTERVAL, is_over).await
         || !Disturbances::of_run().is_undisturbed_for(2 * IDLE_INTERVAL_MIN)
     {
