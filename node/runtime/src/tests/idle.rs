@@ -1,6 +1,7 @@
 //! Tests of what an idle member leaves out: wake-ups, messages, commit notifications without a
 //! caller, and the round trip of a bounded read.
 
+use crate::health::diagnosis::Verdict;
 use crate::testing::{Cluster, Counter};
 use crate::{Config, Error};
 use std::time::Duration;
@@ -117,4 +118,21 @@ async fn bounded_read_is_local_until_its_confirmation_is_too_old() {
     sleep(BOUND / 10).await;
     let result = node.read_bounded(BOUND, |sum| sum.0).await;
     assert!(matches!(result, Err(Error::Unavailable { .. })), "{result:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn diagnosis_awaits_the_successor_of_a_silent_leader() {
+    let rare = |it: &mut Config| it.idle_heartbeat = Duration::from_secs(25);
+    let cluster = Cluster::<Counter>::start_with(3, rare).await;
+    let [leader, follower, other] = cluster.leader_and_followers().await;
+    sleep(SETTLING_TIME).await;
+
+    cluster.network.cut(leader, follower);
+    cluster.network.cut(leader, other);
+    let report = cluster[follower].cluster_report().await;
+
+    let reports = report.members.iter().filter_map(|member| member.report.as_ref());
+    let leaders: Vec<_> = reports.map(|report| report.status.leader).collect();
+    assert!([[Some(follower); 2], [Some(other); 2]].iter().any(|it| leaders == it), "{leaders:?}");
+    assert_eq!(cluster[follower].handle.diagnose(&report).verdict, Verdict::Degraded);
 }

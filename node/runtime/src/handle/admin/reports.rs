@@ -3,6 +3,7 @@
 use super::maintenance::join_all;
 use crate::cluster::members::MemberRole;
 use crate::driver::DriverRequest;
+use crate::handle::read::ReadOptions;
 use crate::handle::{Handle, RpcError};
 use crate::health::diagnosis::{Diagnosis, Survey, Verdict};
 use crate::health::report::{ClusterReport, MemberReport, MemberResponse};
@@ -14,12 +15,15 @@ use holm_state::machine::STORE_NAME;
 use std::sync::PoisonError;
 use std::time::{Duration, UNIX_EPOCH};
 use tokio::sync::oneshot;
+use tokio::time::Instant;
 
 /// The longest wait for the driver to refresh the status.
 const REFRESH_TIMEOUT: Duration = Duration::from_millis(100);
 /// The wait for the peers' reports, or that many round trips to the farthest if they take longer.
 const PEER_TIMEOUT: Duration = Duration::from_secs(2);
 const PEER_ROUND_TRIPS: u32 = 3;
+/// The shortest wait for which a second collection is worthwhile.
+const SECOND_WAIT_MIN: Duration = Duration::from_secs(1);
 
 impl Handle {
     /// Implements [`Node::report`](crate::Node::report).
@@ -88,8 +92,37 @@ impl Handle {
     /// wait for the peers.
     pub async fn cluster_report(&self, limit: Option<Duration>) -> ClusterReport {
         let wait = PEER_TIMEOUT.max(PEER_ROUND_TRIPS * self.farthest_round_trip());
-        let wait = limit.map_or(wait, |limit| limit.min(wait));
+        let limit = limit.unwrap_or(Duration::MAX);
+        let started_at = Instant::now();
 
+        let leader = self.with_status(|status| status.leader);
+        let mut report = self.collect_reports(wait.min(limit)).await;
+
+        // A quiet cluster notices only now that its leader is silent, so the reports are outdated.
+        let is_silent =
+            |member: &MemberResponse| Some(member.node) == leader && member.report.is_none();
+        let wait = wait.min(limit.saturating_sub(started_at.elapsed()) / 2);
+        if report.members.iter().any(is_silent) && wait >= SECOND_WAIT_MIN {
+            let _ = tokio::time::timeout(wait, self.wait_for_successor(leader)).await;
+            report = self.collect_reports(wait).await;
+        }
+
+        let mut baselines = self.baselines.lock().unwrap_or_else(PoisonError::into_inner);
+        report.baseline = baselines.record(report.counters(), self.clock.now());
+        report
+    }
+
+    /// Wakes a quiet cluster, and waits until its `leader` has responded or is replaced.
+    async fn wait_for_successor(&self, leader: Option<u64>) {
+        // A witness can't read, and learns of the election only from its winner.
+        if self.read_barrier(ReadOptions::default()).await.is_err() {
+            let is_replaced = |status: &Status| status.leader.is_some() && status.leader != leader;
+            let _ = self.status.clone().wait_for(is_replaced).await;
+        }
+    }
+
+    /// Asks all members once, and gives each the time `wait` to respond.
+    async fn collect_reports(&self, wait: Duration) -> ClusterReport {
         self.refresh_status().await;
         let own = self.report();
         let peers =
@@ -119,9 +152,6 @@ impl Handle {
             report.roles =
                 list.members.iter().map(|member| (member.node, member.standing)).collect();
         }
-
-        let mut baselines = self.baselines.lock().unwrap_or_else(PoisonError::into_inner);
-        report.baseline = baselines.record(report.counters(), self.clock.now());
         report
     }
 
