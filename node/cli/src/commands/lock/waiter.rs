@@ -233,7 +233,7 @@ impl<'a> Waiter<'a> {
             // The member may hold the request for longer than this waiter has time.
             let until = self.queue.renew_at().min(self.deadline.unwrap_or(Duration::MAX));
             let is_held = tokio::select! {
-                holder = self.next_token(token, &mut poll_until) => holder == Some(token),
+                is_held = self.is_still_held(token, &mut poll_until) => is_held,
                 () = sleep(until.saturating_sub(now())) => true,
                 () = interrupt::wait() => return,
             };
@@ -246,25 +246,47 @@ impl<'a> Waiter<'a> {
         }
     }
 
+    /// Returns false once the holder is no longer `token`, or if no member with a quorum responds.
+    async fn is_still_held(&self, token: u64, poll_until: &mut Duration) -> bool {
+        let holder = self.next_token(token, poll_until).await;
+
+        // The claim that follows is a log entry, which a refused read must not cause in a loop.
+        if holder.is_err() {
+            sleep(POLL_INTERVAL).await;
+        }
+        holder.is_ok_and(|holder| holder == Some(token))
+    }
+
     /// Returns the holder's fencing token once it is no longer `token`, or after some seconds.
-    /// Returns `None` if there is no holder, or no member with a quorum has responded.
     ///
     /// A member of 0.1.6 can't hold the request, and a slow link may need more time for the
     /// confirmation. The member is then confirmed separately, and polled until `poll_until`.
-    async fn next_token(&self, token: u64, poll_until: &mut Duration) -> Option<u64> {
-        if now() >= *poll_until {
-            let path = format!("{}?while_token={token}", self.holder_path());
-            let request = Consistency::bounded(CONFIRMATION_INTERVAL).read(path);
-            let response = self.args.client_args.long_poll_for(&request, LONG_POLL_PERIOD).await;
-            if let Some(response) = response.ok().filter(|it| it.status != StatusCode::BAD_REQUEST)
-            {
-                return holder_token(response).ok()?;
-            }
-
-            self.confirm_member().await.ok().filter(|is_confirmed| *is_confirmed)?;
-            *poll_until = now() + CONFIRMATION_INTERVAL;
+    async fn next_token(
+        &self,
+        token: u64,
+        poll_until: &mut Duration,
+    ) -> Result<Option<u64>, Failure> {
+        if now() < *poll_until {
+            return self.read_token().await;
         }
-        self.read_token().await.ok()?
+
+        let path = format!("{}?while_token={token}", self.holder_path());
+        let request = Consistency::bounded(CONFIRMATION_INTERVAL).read(path);
+        let is_confirmed =
+            match self.args.client_args.long_poll_for(&request, LONG_POLL_PERIOD).await {
+                Ok(response) if response.status != StatusCode::BAD_REQUEST => {
+                    return holder_token(response);
+                }
+                // The attempt before this wait has just confirmed the member.
+                Ok(_) if poll_until.is_zero() => true,
+                _ => self.confirm_member().await?,
+            };
+        if !is_confirmed {
+            return Err("the member's quorum can't be confirmed".into());
+        }
+
+        *poll_until = now() + CONFIRMATION_INTERVAL;
+        self.read_token().await
     }
 
     fn holder_path(&self) -> String {

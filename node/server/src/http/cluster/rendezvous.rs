@@ -12,6 +12,7 @@ use axum::response::Response;
 use holm_runtime::rendezvous::{Affinity, Placement, find_claim, wait_for_claim_end};
 use serde_json::json;
 use std::sync::Arc;
+use std::time::Duration;
 use tokio::time::{Instant, timeout};
 
 /// Handles `GET /v1/rendezvous/{key}`: returns the member that owns the key, the fallback order,
@@ -28,14 +29,19 @@ pub(crate) async fn locate(
     let query = Query::parse(query.as_deref(), &params)?;
     let mut options = query.read_options()?;
 
-    if let Some(token) = query.while_token()? {
+    // At the limit on long polls, the caller learns the holder at once, and so polls.
+    if let Some(token) = query.while_token()?
+        && let Ok(long_poll) = app.long_polls.register_without_keys(connection.as_deref())
+    {
         let time_limit = options.timeout.unwrap_or_else(|| app.node.request_timeout());
         let deadline = Instant::now() + time_limit;
 
-        let long_poll = app.long_polls.register_without_keys(connection.as_deref())?;
+        // On a long link, the final read needs more than its usual share of the time.
+        let read_time = Duration::from_millis(app.node.timeouts().attempt_timeout_ms);
+        let wait = wait_time(time_limit).min(time_limit.saturating_sub(read_time));
         tokio::select! {
             biased;
-            _ = timeout(wait_time(time_limit), wait_for_claim_end(&app.node, &key, token)) => {}
+            _ = timeout(wait, wait_for_claim_end(&app.node, &key, token)) => {}
             problem = long_poll.interruption() => return Err(problem),
         }
         options.timeout = Some(deadline.saturating_duration_since(Instant::now()));

@@ -333,6 +333,9 @@ async fn shutdown_ends_the_wait_for_a_claim() {
     };
     let (response, ()) = tokio::join!(send(&router, "GET", &uri, ""), shutdown);
     assert_eq!(response.status, 503);
+
+    // A request that can't become a long poll gets the holder at once.
+    assert_eq!(send(&router, "GET", &uri, "").await.status, 200);
 }
 
 #[tokio::test(start_paused = true)]

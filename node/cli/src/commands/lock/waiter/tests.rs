@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::client::mock::MockServer;
-use crate::client::mock::Reaction::Json;
+use crate::client::mock::Reaction::{Json, Member};
 use crate::commands::{Cli, Command};
 use axum::http::Uri;
 use clap::Parser;
@@ -71,6 +71,16 @@ async fn waiter_with_long_ttl_leaves_stale_member_without_writing() {
     waiter.wait_for_release(OLD_TOKEN).await;
     assert!(waiter.has_time());
     assert_eq!(current.heads().iter().filter(|head| head.starts_with("PUT")).count(), 1);
+}
+
+#[tokio::test]
+async fn member_without_long_polls_is_polled_before_it_is_confirmed() {
+    let member = MockServer::start(&[Member(400), Json(r#"{"holder":{"token":5}}"#)]).await;
+    let args = parse("", &member.endpoint.to_string());
+
+    let mut poll_until = Duration::ZERO;
+    assert!(Waiter::new(&args).is_still_held(OLD_TOKEN, &mut poll_until).await);
+    assert!(!member.heads().concat().contains("/v1/members"));
 }
 
 #[test]
