@@ -89,6 +89,8 @@ async fn send(node: Node<Register>, to: u64, request: String) {
             count_event("calls refused");
             settle(&request, "refused");
         }
+        // A caller that stops fails its calls before its process has ended.
+        Err(_) if node.status_now().stopped.is_some() => {}
         Err(_) => check_unanswered(node.id(), to, TIMEOUT),
     }
 }
