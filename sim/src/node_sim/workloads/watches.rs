@@ -159,8 +159,9 @@ impl Mirror {
             Ok(None) => {}
             Err(_) => {
                 // If the table has changed by now, the watch must fire at once.
+                let latest = |register: &Register| register.latest().revision();
                 let is_newer = async || {
-                    let current = request!(idempotent node.read_local(|register| register.latest().revision())).await;
+                    let current = request!(idempotent node.read_local(latest)).await;
                     current.is_ok_and(|current| current.value > revision)
                 };
 
