@@ -116,8 +116,7 @@ impl Handle {
     async fn wait_for_successor(&self, leader: Option<u64>) {
         // A witness can't read, and learns of the election only from its winner.
         if self.read_barrier(ReadOptions::default()).await.is_err() {
-            let is_replaced = |status: &Status| status.leader.is_some() && status.leader != leader;
-            let _ = self.status.clone().wait_for(is_replaced).await;
+            self.wait_for_status(|status| status.leader.filter(|id| Some(*id) != leader)).await;
         }
     }
 
