@@ -82,9 +82,13 @@ impl Nemesis {
                     .is_ok_and(|members| members.into_iter().any(cluster::needs_snapshot))
         };
 
+        // An overlapping fault of the same kind ends this one too.
+        let is_active = || StateFaults::with(|faults| faults.active.contains(&(node, fault)));
+
         let mut since = now();
         let mut detection = 0;
         while cluster::leader() == Some(node)
+            && is_active()
             && !is_stopping()
             && blocks_progress()
             && !Excuse::NoHealthyVoter.applies_if(!self.has_healthy_successor())

@@ -61,7 +61,10 @@ impl NodeClient {
         let mut result = inspect_cluster(&node).await;
         if result.is_ok() {
             check_stale_change(&node).await;
-            check_remote_calls(&node, self.member_after(call.at, 1).node).await;
+            let other = self.member_after(call.at, 1).node;
+            if other != id {
+                check_remote_calls(&node, other).await;
+            }
             result = check_record(&node, operation).await;
         }
 
