@@ -29,13 +29,23 @@ pub struct Spool {
     current: Option<(Arc<dyn File>, u64)>,
     length: u64,
     hasher: Xxh64,
+    /// The error of the latest failed write, which `flush` repeats.
+    failure: Option<(io::ErrorKind, String)>,
 }
 
 impl Spool {
     /// Creates an empty spool. `number` must differ between the spools of a disk.
     pub fn new(disk: Arc<dyn Disk>, number: u64) -> Self {
         let name = format!("{NAME_PREFIX}{number:016x}.tmp");
-        Self { disk, name, parts: Vec::new(), current: None, length: 0, hasher: Xxh64::new(0) }
+        Self {
+            disk,
+            name,
+            parts: Vec::new(),
+            current: None,
+            length: 0,
+            hasher: Xxh64::new(0),
+            failure: None,
+        }
     }
 
     /// Returns the written bytes. Fails if the disk has corrupted them, because the caller's
@@ -85,12 +95,10 @@ impl Spool {
         self.current = None;
         Ok(())
     }
-}
 
-impl Write for Spool {
     /// Appends as many bytes as fit into the current file. Files have a fixed size, so a full one
     /// is followed by a new one, whose size grows with the stream.
-    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+    fn append(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let (file, used) = match &mut self.current {
             Some(current) => current,
             None => {
@@ -115,9 +123,16 @@ impl Write for Spool {
         }
         Ok(count)
     }
+}
+
+impl Write for Spool {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.append(bytes)
+            .inspect_err(|error| self.failure = Some((error.kind(), error.to_string())))
+    }
 
     fn flush(&mut self) -> io::Result<()> {
-        Ok(())
+        self.failure.clone().map_or(Ok(()), |(kind, message)| Err(io::Error::new(kind, message)))
     }
 }
 
@@ -161,6 +176,14 @@ mod tests {
             spool.persist("copy").unwrap_err();
             assert_eq!(disk.attach().list().unwrap(), [""; 0], "after a failed {failing}");
         }
+    }
+
+    #[test]
+    fn flush_repeats_the_error_of_a_write() {
+        let disk = SimDisk::new(1, SimDisk::inline_runner());
+        let mut spool = Spool::new(disk.attach_with(|_, _| Err(io::Error::other("failed"))), 1);
+        spool.write_all(b"image").unwrap_err();
+        assert_eq!(spool.flush().unwrap_err().to_string(), "failed");
     }
 
     #[test]
