@@ -117,6 +117,8 @@ impl Truth<'_> {
             let is_member = configurations::latest_committed().member(id).is_some();
             match member.status().map(|status| status.disk.state) {
                 _ if !is_member => continue,
+                // A collector that is cut off may never have heard of a later member.
+                _ if !is_linked && !configurations::is_in_log(collector, id) => {}
                 _ if routes.is_some() && !graph.contains(id) => expect(Unreachable, id)?,
                 Some(DiskState::Full) if is_linked => expect(DiskFull, id)?,
                 Some(DiskState::Stalled) if is_linked => expect(DiskStalled, id)?,
