@@ -12,7 +12,8 @@ use std::collections::BTreeSet;
 
 #[derive(Default)]
 pub(crate) struct StateFaults {
-    pub(crate) active: BTreeSet<(u64, StateFault)>,
+    /// The faults in progress. Two of the same kind may overlap on one member.
+    pub(crate) active: Vec<(u64, StateFault)>,
     /// The faults whose effects a member may still report.
     pub(crate) causes: BTreeSet<(u64, StateFault)>,
     /// The members that have opened with an edited initial state, and may have to wait for a copy.
@@ -20,6 +21,13 @@ pub(crate) struct StateFaults {
 }
 
 impl RunState for StateFaults {}
+
+impl StateFaults {
+    pub(crate) fn end(&mut self, member: u64, fault: StateFault) {
+        let position = self.active.iter().position(|active| *active == (member, fault));
+        self.active.remove(position.expect("the fault has begun"));
+    }
+}
 
 /// Returns whether the fault with this keyword affects the member whose code is running.
 pub(crate) fn is_active(keyword: &str) -> bool {

@@ -50,7 +50,7 @@ impl Nemesis {
         count_event(fault.keyword());
         trace_note(|| format!("{} begins on member {node}", fault.keyword()));
         StateFaults::with(|faults| {
-            faults.active.insert((node, fault));
+            faults.active.push((node, fault));
             faults.causes.insert((node, fault));
         });
 
@@ -62,7 +62,7 @@ impl Nemesis {
 
         self.wait_for_replacement(member, fault).await;
         check_snapshot_ends_if_stalled(member).await;
-        StateFaults::with(|faults| faults.active.remove(&(node, fault)));
+        StateFaults::with(|faults| faults.end(node, fault));
     }
 
     /// Waits until a member with a faulty state machine no longer leads, or need not be replaced.
@@ -82,13 +82,9 @@ impl Nemesis {
                     .is_ok_and(|members| members.into_iter().any(cluster::needs_snapshot))
         };
 
-        // An overlapping fault of the same kind ends this one too.
-        let is_active = || StateFaults::with(|faults| faults.active.contains(&(node, fault)));
-
         let mut since = now();
         let mut detection = 0;
         while cluster::leader() == Some(node)
-            && is_active()
             && !is_stopping()
             && blocks_progress()
             && !Excuse::NoHealthyVoter.applies_if(!self.has_healthy_successor())
