@@ -4,7 +4,7 @@ use super::{Truth, Verdict, is_running, reaches, report_of, require};
 use crate::common::excuse::Excuse;
 use crate::node_sim::checkers::reachability::Reachability;
 use crate::node_sim::context::findings::{count_event, now};
-use crate::node_sim::context::{configurations, limits};
+use crate::node_sim::context::{cluster, configurations, limits};
 use crate::node_sim::world::any_node::with_node;
 use crate::node_sim::world::disk_faults::{has_fault, was_full};
 use crate::node_sim::world::member::{Member, configured};
@@ -111,6 +111,9 @@ impl Truth<'_> {
             })
         };
 
+        let is_cut_off = routes.is_none()
+            || !cluster::leader().is_some_and(|leader| reaches(&graph, collector, leader));
+
         for member in configured(self.members) {
             let id = member.node;
             let is_linked = routes.is_some() && reaches(&graph, collector, id);
@@ -118,7 +121,7 @@ impl Truth<'_> {
             match member.status().map(|status| status.disk.state) {
                 _ if !is_member => continue,
                 // A collector that is cut off may never have heard of a later member.
-                _ if !is_linked && !configurations::is_in_log(collector, id) => {}
+                _ if is_cut_off && !is_linked && !configurations::is_in_log(collector, id) => {}
                 _ if routes.is_some() && !graph.contains(id) => expect(Unreachable, id)?,
                 Some(DiskState::Full) if is_linked => expect(DiskFull, id)?,
                 Some(DiskState::Stalled) if is_linked => expect(DiskStalled, id)?,
