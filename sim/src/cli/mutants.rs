@@ -76,8 +76,8 @@ pub(super) struct Columns {
 
 /// Runs up to `starts` independent searches for a run that fails with the mutation `bug` enabled.
 /// Each search tries up to `seeds` runs. Stops at the first search that finds no failure. With
-/// `should_shrink`, also measures how far the first failing seed's schedule shrinks. The search
-/// whose seeds include `known_seed` begins with that one.
+/// `should_shrink`, also measures how far the first failing seed's schedule shrinks. The first
+/// search begins with `known_seed`.
 fn search_mutation(
     bug: Mutant,
     strategy: Strategy,
@@ -89,6 +89,7 @@ fn search_mutation(
     for start in 0..starts {
         let first_seed = start * SEED_SPACING;
         let mut search = (strategy == Strategy::Guided).then(|| Search::new(first_seed));
+        let known_seed = known_seed.filter(|_| start == 0);
         let order = known_seeds::search_order(first_seed..first_seed + seeds, known_seed);
         let caught = (1..).zip(order).find_map(|(runs, seed)| {
             let (violation, reached) = match &mut search {

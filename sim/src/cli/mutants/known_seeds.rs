@@ -1,7 +1,7 @@
 //! [`KnownSeeds`]: the seeds that have caught each mutation before.
 //!
-//! A search for a rare mutation takes hundreds of seeds. A known seed only changes the order of the
-//! search, so an outdated one costs time, but can't change the verdict.
+//! A search for a rare mutation takes hundreds of seeds. A known seed is tried before the
+//! others, so an outdated one only costs time.
 
 use holm_sim_core::cli::parse_seed;
 use std::collections::BTreeMap;
@@ -38,8 +38,7 @@ impl KnownSeeds {
     }
 }
 
-/// Returns each of `seeds` once, beginning with `known` if that is one of them.
+/// Returns `known`, and then the other `seeds`.
 pub(super) fn search_order(seeds: Range<u64>, known: Option<u64>) -> impl Iterator<Item = u64> {
-    let first = known.filter(|seed| seeds.contains(seed));
-    first.into_iter().chain(seeds.filter(move |seed| Some(*seed) != first))
+    known.into_iter().chain(seeds.filter(move |seed| Some(*seed) != known))
 }
