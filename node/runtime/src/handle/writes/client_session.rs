@@ -163,7 +163,11 @@ impl<Id: Copy + Eq> ClientSession<Id> {
                 return Ok(None);
             }
 
-            deadline.run(command_ended).await.ok_or_else(|| deadline.unavailable())?;
+            // Sent without time to wait for it, the command would get an unknown outcome.
+            deadline.run(command_ended).await;
+            if deadline.remaining().is_zero() {
+                return Err(deadline.unavailable());
+            }
         }
     }
 
