@@ -81,8 +81,15 @@ impl Handle {
     ) -> Pin<Box<dyn Future<Output = Result<(), Error>> + Send + 'a>> {
         let raise = async move {
             let supported = self.require(Capability::AutomaticVersion(needed), deadline).await?;
-            let node = self.with_request_timeout(deadline.remaining());
-            node.propose_version(supported.automatic_version).await
+
+            // If a retry was refused, the outcome is unknown although time is left.
+            loop {
+                let node = self.with_request_timeout(deadline.remaining());
+                match node.propose_version(supported.automatic_version).await {
+                    Err(Error::Unknown { .. }) if !deadline.remaining().is_zero() => {}
+                    result => return result,
+                }
+            }
         };
 
         let explain = |error| deadline.not_proposed(error).for_type(self.machine.command_type);
