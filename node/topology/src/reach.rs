@@ -46,7 +46,7 @@ impl<'a> LinkGraph<'a> {
 
     /// Checks that all members can reach each other. The error names an unreachable island if there
     /// is one, and otherwise two members that cannot reach each other.
-    pub(crate) fn check(&self) -> Result<(), FileError> {
+    pub fn check(&self) -> Result<(), FileError> {
         let count = self.topology.members.len();
         for from in 0..count {
             let reachable = self.reachable_from(from, Via::Relays);

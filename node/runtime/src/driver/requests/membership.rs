@@ -19,6 +19,7 @@ use holm_raft_core::{
     ChangeError, Configuration, EntryId, Index, Input, Leave, MemberId, MemberRole, NodeId,
     RequestNumber, Step, bug,
 };
+use holm_topology::reach::LinkGraph;
 use holm_transport::Reachability;
 use std::collections::BTreeMap;
 use tokio::sync::oneshot;
@@ -575,7 +576,12 @@ fn check_topology(
         }
 
         topology.check().map_err(|error| error.to_string())?;
-        cx.config.check_security(&topology)
+        cx.config.check_security(&topology)?;
+
+        // A joint configuration still lists the voters that are being removed, which may relay.
+        let mut roles = configuration.members().map(|(_, role)| *role);
+        topology.members.retain(|_| roles.next() != Some(MemberRole::Outgoing));
+        LinkGraph::new(&topology).check().map_err(|error| error.to_string())
     };
 
     match check(next) {
