@@ -25,6 +25,8 @@ const PERIOD: Duration = Duration::from_secs(8);
 const OVERVIEW_TICKS_MIN: u32 = 10;
 /// An entry changes the overview as each member stores it, and the last change is repeated twice.
 const OVERVIEW_REPETITIONS: u64 = 2;
+/// The overviews that a member gets after it has connected, whether or not they change.
+const OVERVIEW_BURST: u32 = 20;
 /// The interval between the pings on a busy link.
 const PING_INTERVAL: Duration = Duration::from_millis(500);
 /// The pings on a quiet link: for its silence, and until an outlier has been sampled again.
@@ -151,7 +153,14 @@ fn check_heartbeats(leader: u64, follower: u64, requested: &RequestedHeartbeats,
 fn check_overviews(nemesis: &Nemesis, leader: u64, follower: u64, entries: u64) {
     let shortest = activity::intervals(leader).tick * OVERVIEW_TICKS_MIN;
     let per_entry = nemesis.plan.settings.members + OVERVIEW_REPETITIONS;
-    let max = ((entries + 1) * per_entry).min(*occurrences(PERIOD, shortest, shortest).end());
+
+    // A connection that was made shortly before the observation may have some of its burst left.
+    let may_have_connected =
+        |slots: &u32| !Disturbances::of_run().is_undisturbed_for(PERIOD + shortest * *slots);
+    let burst = (1..=OVERVIEW_BURST).filter(may_have_connected).count() as u64;
+
+    let max =
+        (burst + (entries + 1) * per_entry).min(*occurrences(PERIOD, shortest, shortest).end());
 
     // The overviews of the first and the last entry may be outside the observation.
     let min = if is_voter(follower) { entries.saturating_sub(2) } else { 0 };
