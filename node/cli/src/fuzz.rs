@@ -2,7 +2,6 @@
 
 use crate::client::Endpoint;
 use crate::{client, commands};
-pub use holm_server::fuzz::fuzz_fast_path;
 use holm_server::fuzz::{self as server, header_map, round_trip};
 
 /// Parses the input in the format that its first byte selects, and returns whether it is valid.
@@ -33,11 +32,6 @@ mod tests {
         let is_accepted = |name: &str| body(&std::fs::read(directory.join(name)).unwrap());
         names.retain(|name| is_accepted(name) == name.starts_with("bad-"));
         names
-    }
-
-    #[test]
-    fn fast_path_seeds_agree_with_hyper() {
-        assert_eq!(misjudged_seeds("server_fast_path", fuzz_fast_path), [""; 0]);
     }
 
     #[test]

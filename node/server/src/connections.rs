@@ -1,10 +1,8 @@
 //! The HTTP server's connections. [`HttpServer`] performs the TLS handshake if TLS is enabled, and
 //! serves each connection in its own task.
 //!
-//! Each connection starts on the `fast_path` module, which serves simple reads and writes. At the
-//! first other request, hyper takes over the connection. A request head that is malformed or
-//! exceeds a limit never reaches a route, so this module rejects it, with the same JSON body as all
-//! other errors.
+//! hyper parses every request. A request head that is malformed or exceeds a limit never reaches a
+//! route, so this module rejects it, with the same JSON body as all other errors.
 //!
 //! A response after which the member closes the connection always has `Connection: close`.
 
@@ -12,13 +10,10 @@ mod abort;
 mod accept;
 #[cfg(all(test, debug_assertions))]
 mod counts;
-mod fast_path;
-#[cfg(any(test, feature = "fuzzing"))]
-pub(crate) mod fuzz;
 mod request_body;
 mod stream;
 
-use crate::http::commands::CommandRoutes;
+use crate::http::commands::CommandDispatcher;
 use crate::http::{ClientInfo, Dispatcher, Gate, StartupRoutes, may_long_poll};
 use crate::limits::HttpLimit;
 use crate::limits::{HEAD_BYTES_MAX, HEADERS_MAX, Slot};
@@ -50,6 +45,8 @@ use tokio_rustls::TlsAcceptor;
 const CLOSE_TIMEOUT: Duration = Duration::from_millis(500);
 /// The time after the drain timeout for which hyper may still send a response during shutdown.
 const LAST_RESPONSE_TIMEOUT: Duration = CLOSE_TIMEOUT.saturating_mul(2);
+/// The time for which a new connection waits for its first request during shutdown.
+const FIRST_REQUEST_GRACE: Duration = Duration::from_millis(100);
 /// The size of the buffer into which a rejected connection is drained.
 const DRAIN_BUFFER_BYTES: usize = 1024;
 /// The maximum number of bytes drained from a rejected connection. Draining is needed because
@@ -84,10 +81,7 @@ pub(crate) enum Routes {
     Member(Dispatcher),
     Admin(axum::Router),
     /// Like `Admin`, with the embedder's commands and queries.
-    Commands {
-        router: axum::Router,
-        fast: Arc<CommandRoutes>,
-    },
+    Commands(CommandDispatcher),
     Startup(StartupRoutes),
 }
 
@@ -172,16 +166,8 @@ impl HttpServer {
             idle: self.gate.idle_timeout(),
             write: limits.body_timeout,
         };
-        let mut stream = TimedStream::new(io, Arc::clone(&state), timeouts);
-
-        // The fast path serves simple reads and writes. At the first other request, it returns the
-        // bytes that it has not processed, and hyper takes over.
-        let mut error = None;
-        let unread = Box::pin(self.serve_fast_path(&mut stream, caller, &slot)).await;
-        if let Some(unread) = unread {
-            stream.unread = unread.into();
-            (stream, error) = Box::pin(self.serve_with_hyper(stream, caller, &slot)).await;
-        }
+        let stream = TimedStream::new(io, Arc::clone(&state), timeouts);
+        let (mut stream, error) = Box::pin(self.serve_requests(stream, caller, &slot)).await;
 
         let problem = state.closing_error(error.as_ref());
         if let Some(limit) = problem.as_ref().and_then(Problem::limit) {
@@ -213,9 +199,9 @@ impl HttpServer {
         }
     }
 
-    /// Serves the remaining requests of a connection with hyper. Returns the stream and hyper's
-    /// error, if any, so that the caller can send an error response.
-    async fn serve_with_hyper<I>(
+    /// Serves the requests of a connection. Returns the stream and hyper's error, if any, so that the
+    /// caller can send an error response.
+    async fn serve_requests<I>(
         &self,
         stream: TimedStream<I>,
         caller: ClientInfo,
@@ -225,7 +211,6 @@ impl HttpServer {
         I: AsyncRead + AsyncWrite + Unpin + Send + 'static,
     {
         let state = Arc::clone(&stream.state);
-        let requests_before = state.requests.load(Relaxed);
         let service = service_fn(|request| Box::pin(self.respond(request, caller, slot, &state)));
         let mut connection = hyper_builder().serve_connection(TokioIo::new(stream), service);
 
@@ -241,19 +226,27 @@ impl HttpServer {
         let grace = self.drain_timeout + LAST_RESPONSE_TIMEOUT;
         let mut overdue = pin!(async { tokio::time::sleep(grace).await });
 
+        // Clients retry if a reused connection closes, but not if a new one does.
         let mut stop = self.stop.clone();
+        let mut closing = pin!(async {
+            stopping(&mut stop).await;
+            if state.requests.load(Relaxed) == 0 {
+                tokio::time::sleep(FIRST_REQUEST_GRACE).await;
+            }
+        });
+
         let mut is_draining = false;
         let result = loop {
             tokio::select! {
                 biased;
                 result = poll_fn(|cx| connection.poll_without_shutdown(cx)) => break result,
                 // On shutdown, let hyper finish the current request and then close the connection.
-                () = stopping(&mut stop), if !is_draining => {
+                () = &mut closing, if !is_draining => {
                     is_draining = true;
                     Pin::new(&mut connection).graceful_shutdown();
                     // If hyper has not seen a request yet, its graceful shutdown would wait for
                     // one.
-                    if state.requests.load(Relaxed) == requests_before {
+                    if state.requests.load(Relaxed) == 0 {
                         break Ok(());
                     }
                 }
@@ -293,7 +286,8 @@ impl HttpServer {
         let stop = self.stop.clone();
         let mut handler = match &self.http {
             Routes::Member(http) => http.dispatch(request),
-            Routes::Admin(router) | Routes::Commands { router, .. } => {
+            Routes::Commands(commands) => commands.dispatch(request),
+            Routes::Admin(router) => {
                 let response = tower::ServiceExt::oneshot(router.clone(), request);
                 Box::pin(async move { response.await.unwrap_or_else(|never| match never {}) })
             }
@@ -420,7 +414,6 @@ fn hyper_builder() -> http1::Builder {
 
 #[cfg(test)]
 mod tests {
-    use super::stream::{TimedStream, Timeouts};
     use super::*;
     use crate::http::Guarded;
     use crate::limits::{Descriptor, Limits, Slots};
@@ -434,7 +427,6 @@ mod tests {
 
     const CALLER: ClientInfo = ClientInfo { address: IpAddr::V4(Ipv4Addr::LOCALHOST) };
     const PUT: &str = "PUT /v1/kv/a?expect=0 HTTP/1.1\r\nHost: h\r\nContent-Length: 5\r\n\r\nvalue";
-    /// A request that the fast path does not handle, so that hyper serves all later requests.
     const LIVE: &str = "GET /health/live HTTP/1.1\r\nhost: h\r\n\r\n";
     const LAST: &str = "GET /health/live HTTP/1.1\r\nhost: h\r\nconnection: close\r\n\r\n";
 
@@ -499,108 +491,11 @@ mod tests {
         }
     }
 
-    /// Reads all responses until the connection closes, and blanks their `Date` headers.
+    /// Reads all responses until the connection closes.
     async fn read_responses(mut client: DuplexStream) -> String {
         let mut bytes = Vec::new();
         client.read_to_end(&mut bytes).await.expect("in memory");
-        let text = String::from_utf8_lossy(&bytes);
-        let strip_date = |line| match str::strip_prefix(line, "date: ") {
-            Some(date) => httpdate::parse_http_date(date).map(|_| "date:").expect("a date"),
-            None => line,
-        };
-        text.split("\r\n").map(strip_date).collect::<Vec<_>>().join("\r\n")
-    }
-
-    /// Returns typical and unusual requests, plus `PUT` with each byte removed or replaced in turn.
-    fn requests() -> Vec<Vec<u8>> {
-        let put =
-            |headers: &str, body: &str| format!("PUT /v1/kv/b HTTP/1.1\r\n{headers}\r\n{body}");
-        let get = |headers: &str| format!("GET /v1/kv/b HTTP/1.1\r\nhost: h\r\n{headers}\r\n");
-        let sized = |len| put(&format!("host: h\r\ncontent-length: {len}\r\n"), &"v".repeat(len));
-        let mut all = vec![get(""), sized(0), get("if-none-match: *\r\n"), sized(8_000), get("")];
-        all.extend([
-            sized(20_000),
-            get(""),
-            get("content-length: 2\r\n") + "ab",
-            sized(1).repeat(200),
-        ]);
-        all.extend([put("", ""), format!("\r\n{PUT}"), PUT.replace("1.1", "1.0")]);
-        all.extend(
-            ["POST", "GET"].map(|method| {
-                LIVE.replace("GET /health/live", &format!("{method} /v1/counters/n"))
-            }),
-        );
-        for header in [
-            "content-length: 5\r\ncontent-length: 5",
-            "content-length: 5\r\ncontent-length: 10",
-            "content-length: 5, 5",
-            "content-length: +5",
-            "content-length:",
-            "content-length: 99999999999999999999",
-            "content-length: 5\r\ntransfer-encoding: chunked",
-            "content-length: 5\r\nexpect: 100-continue",
-            "content-length: 5\r\nconnection: Keep-Alive",
-            "content-length: 5\r\nconnection: keep-alive, close",
-            "content-length: 5\r\nconnection: upgrade\r\nupgrade: h2c",
-            "content-length: 5\r\nidempotency-key: k",
-            "content-length: 5\r\norigin: http://elsewhere",
-            "x: folded\r\n content-length: 5",
-            &format!("{}content-length: 5", "x: y\r\n".repeat(40)),
-        ] {
-            all.push(put(&format!("host: h\r\n{header}\r\n"), "0\r\n\r\n"));
-        }
-        let mut all: Vec<_> = all.into_iter().map(String::into_bytes).collect();
-        for position in 0..PUT.len() {
-            for replacement in
-                [&b""[..], b" ", b"\t", b"\r", b"\n", b":", b"0", b"+", b"\0", b"\xff"]
-            {
-                all.push(
-                    [&PUT.as_bytes()[..position], replacement, &PUT.as_bytes()[position + 1..]]
-                        .concat(),
-                );
-            }
-        }
-        all
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn fast_path_responses_match_hyper() {
-        let (fast_member, hyper_member) =
-            (Member::open_leader().await, Member::open_leader().await);
-        let live =
-            read_responses(hyper_member.send(format!("{LIVE}{LAST}").as_bytes()).await).await;
-        let live = &live[..live.rfind("HTTP/1.1").expect("two answers")];
-        for request in requests() {
-            // Append two closing requests, in case the mutated request consumes part of the first
-            // as its body.
-            let request = [&request, LAST.as_bytes(), LAST.as_bytes()].concat();
-            let actual = read_responses(fast_member.send(&request).await).await;
-            let expected =
-                read_responses(hyper_member.send(&[LIVE.as_bytes(), &request].concat()).await)
-                    .await;
-            assert_eq!(format!("{live}{actual}"), expected, "{}", request.escape_ascii());
-        }
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn fast_path_leaves_other_requests_unread() {
-        let member = Member::open_leader().await;
-        for other in [LIVE, &PUT[..20], &PUT[..PUT.len() - 1]] {
-            let (mut client, io) = duplex(1 << 20);
-            client
-                .write_all(format!("{PUT}{PUT}{other}").as_bytes())
-                .await
-                .expect("there is space");
-            let long = Duration::from_secs(3600);
-            let timeouts = Timeouts { head: long, idle: long, write: long };
-            let mut stream = TimedStream::new(io, Arc::default(), timeouts);
-            assert_eq!(
-                member.server.serve_fast_path(&mut stream, CALLER, &slot()).await,
-                Some(other.into())
-            );
-            drop(stream);
-            assert_eq!(read_responses(client).await.matches("HTTP/1.1 ").count(), 2);
-        }
+        String::from_utf8_lossy(&bytes).into_owned()
     }
 
     /// Returns the last of the responses on a connection.
@@ -617,13 +512,20 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn half_closed_client_gets_response() {
         let member = Member::open_leader().await;
-        for first in ["", LIVE] {
-            let request = format!("{first}POST /v1/counters/n HTTP/1.1\r\nhost: h\r\n\r\n");
-            let mut client = member.send(request.as_bytes()).await;
-            client.shutdown().await.expect("in memory");
-            let response = last_response(client).await;
-            assert!(response.starts_with("200") && response.contains("value"), "{response}");
-        }
+        let mut client = member.send(b"POST /v1/counters/n HTTP/1.1\r\nhost: h\r\n\r\n").await;
+        client.shutdown().await.expect("in memory");
+        let response = last_response(client).await;
+        assert!(response.starts_with("200") && response.contains("value"), "{response}");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn shutdown_waits_for_first_request() {
+        let member = Member::open_leader().await;
+        let mut client = member.send(b"").await;
+        member.stop.send_replace(true);
+        tokio::time::sleep(FIRST_REQUEST_GRACE / 2).await;
+        client.write_all(PUT.as_bytes()).await.expect("the connection is open");
+        assert_last(&last_response(client).await, "200");
     }
 
     #[tokio::test(start_paused = true)]
@@ -698,17 +600,16 @@ mod tests {
         let mut client = member.send(head("content-length: 4000000").as_bytes()).await;
         client.write_all(&vec![0; 4_000_000]).await.expect("the member drains the body");
         assert_last(&last_response(client).await, "413");
-        for first in ["", LIVE] {
-            let compressed = head("content-encoding: gzip\r\ncontent-length: 1");
-            let client = member.send(format!("{first}{compressed}x{LAST}").as_bytes()).await;
-            let responses = read_responses(client).await;
-            let (_, rest) = responses.split_once("HTTP/1.1 415").expect(&responses);
-            assert!(rest.contains("HTTP/1.1 200"), "{responses}");
-        }
+
+        let compressed = head("content-encoding: gzip\r\ncontent-length: 1");
+        let client = member.send(format!("{compressed}x{LAST}").as_bytes()).await;
+        let responses = read_responses(client).await;
+        let (_, rest) = responses.split_once("HTTP/1.1 415").expect(&responses);
+        assert!(rest.contains("HTTP/1.1 200"), "{responses}");
     }
 
     #[tokio::test(start_paused = true)]
-    async fn timeouts_apply_after_fast_path_request() {
+    async fn timeouts_apply_after_first_request() {
         let short = Duration::from_millis(50);
         let member = Member::open(Gate::default().with_idle_timeout(short)).await;
         let idle = read_responses(member.send(PUT.as_bytes()).await).await;

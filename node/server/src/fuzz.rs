@@ -2,14 +2,9 @@
 //! panics if a check fails. The checks of private parsers are in the modules of those parsers.
 
 use crate::web::access::{ForwardedClient, Token, TokenHash};
-use crate::{connections, file, http, memory, terminal, units};
+use crate::{file, http, memory, terminal, units};
 pub use http::fuzz::header_map;
 use std::fmt::{Debug, Display};
-
-/// Compares the HTTP fast path with hyper on `data`, the bytes that a client sends on a connection.
-pub fn fuzz_fast_path(data: &[u8]) -> bool {
-    connections::fuzz::compare_with_hyper(data)
-}
 
 /// Parses the input in the format that its first byte selects. Lower-case letters select the parts
 /// of an HTTP request or response, and upper-case letters the input of the command line.

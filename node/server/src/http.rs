@@ -37,7 +37,6 @@ pub(crate) use cluster::monitoring::StartupRoutes;
 pub(crate) use dispatch::Dispatcher;
 pub(crate) use gate::ClientInfo;
 pub use gate::{Gate, Guarded};
-pub(crate) use guard::Buffered;
 use holm_runtime::handle::read::{ReadOptions, ReadResult};
 use holm_runtime::handle::{Handle, Node, NodeInternals};
 use holm_runtime::store::Store;

@@ -2,7 +2,7 @@
 
 use super::{Admin, Stopping};
 use crate::connections::Routes;
-use crate::http::commands::{self, Caller, CommandRoutes, Filter, Route};
+use crate::http::commands::{self, Caller, CommandDispatcher, CommandRoutes, Filter, Route};
 use axum::Router;
 use holm_runtime::cluster::topology::FileError;
 use holm_runtime::handle::NodeInternals;
@@ -91,8 +91,7 @@ impl<S: StateMachine> CommandApi<S> {
     }
 
     fn connection_routes(&self, node: &Node<S>) -> Routes {
-        let routes = self.routes_of(node);
-        Routes::Commands { router: routes.router(), fast: Arc::new(routes) }
+        Routes::Commands(CommandDispatcher::new(self.routes_of(node)))
     }
 
     fn routes_of(&self, node: &Node<S>) -> CommandRoutes {

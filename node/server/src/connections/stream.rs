@@ -2,7 +2,6 @@
 //! tracks whether the server or the client is expected to send next.
 
 use super::abort::Abort;
-use bytes::Bytes;
 use std::io::{self, IoSlice};
 use std::pin::Pin;
 use std::sync::atomic::Ordering::Relaxed;
@@ -34,9 +33,9 @@ pub(super) struct Activity {
     pub(super) write_timed_out: AtomicBool,
     /// Whether a response was sent although part of its request's body was still unread.
     pub(super) has_unread_body: AtomicBool,
-    /// Notified when the client closes its side of the connection while hyper serves a request.
+    /// Notified when the client closes its side of the connection during a request.
     pub(super) input_closed: Notify,
-    /// Set when the request that hyper serves must be aborted.
+    /// Set when the current request must be aborted.
     pub(super) abort: OnceLock<Abort>,
 }
 
@@ -121,8 +120,8 @@ pub(super) struct Timeouts {
 /// A stream whose reads and writes fail with `TimedOut` if the client is too slow.
 pub(super) struct TimedStream<I> {
     pub(super) io: I,
-    /// Bytes that were read from `io` but not processed. Reads return these bytes first.
-    pub(super) unread: Bytes,
+    /// The byte that `read_ahead` has received. The next read begins with it.
+    unread: Option<u8>,
     pub(super) state: Arc<Activity>,
     timeouts: Timeouts,
     /// The input expected from the client, and the timer for it.
@@ -137,7 +136,7 @@ impl<I> TimedStream<I> {
     pub(super) fn new(io: I, state: Arc<Activity>, timeouts: Timeouts) -> Self {
         Self {
             io,
-            unread: Bytes::new(),
+            unread: None,
             state,
             timeouts,
             read_timer: None,
@@ -211,7 +210,7 @@ impl<I: AsyncRead + Unpin> TimedStream<I> {
     /// While a request is being handled, reads ahead to notice that the client has closed its side
     /// of the connection. hyper could do that too, but would then drop the request's response.
     fn read_ahead(&mut self, cx: &mut Context<'_>) -> io::Result<()> {
-        if !self.state.is_responding.load(Relaxed) || !self.unread.is_empty() {
+        if !self.state.is_responding.load(Relaxed) || self.unread.is_some() {
             return Ok(());
         }
 
@@ -221,10 +220,10 @@ impl<I: AsyncRead + Unpin> TimedStream<I> {
             return Ok(());
         };
 
-        if buf.filled().is_empty() {
+        self.unread = buf.filled().first().copied();
+        if self.unread.is_none() {
             self.state.input_closed.notify_one();
         } else {
-            self.unread = Bytes::copy_from_slice(buf.filled());
             // hyper may be waiting for this byte.
             cx.waker().wake_by_ref();
         }
@@ -233,7 +232,7 @@ impl<I: AsyncRead + Unpin> TimedStream<I> {
 }
 
 impl<I: AsyncRead + Unpin> AsyncRead for TimedStream<I> {
-    /// Returns any bytes in `unread` first, then reads from the connection. While no data is
+    /// Returns the byte in `unread` first, then reads from the connection. While no data is
     /// available, polls the timeout for the request head or the idle connection.
     fn poll_read(
         mut self: Pin<&mut Self>,
@@ -241,10 +240,8 @@ impl<I: AsyncRead + Unpin> AsyncRead for TimedStream<I> {
         buf: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         let filled_before = buf.filled().len();
-        if !self.unread.is_empty() {
-            let len = self.unread.len().min(buf.remaining());
-            buf.put_slice(&self.unread[..len]);
-            self.unread = self.unread.slice(len..);
+        if let Some(byte) = self.unread.take_if(|_| buf.remaining() > 0) {
+            buf.put_slice(&[byte]);
 
             // Fill the buffer, or else a body would arrive in the single bytes of `read_ahead`.
             if self.state.is_responding.load(Relaxed) && buf.remaining() > 0 {

@@ -1,5 +1,4 @@
-//! Receives request bodies within the limits on their size, time and memory. A short body that the
-//! connection's fast path reads together with the request head has the head's limits instead.
+//! Receives request bodies within the limits on their size, time and memory.
 
 use super::budget::SMALL_BYTES_MAX;
 use super::{Gate, VALUE_BYTES_MAX};

@@ -9,7 +9,8 @@ mod strict_json;
 
 pub use caller::Caller;
 
-use super::guard::{Admitted, Buffered, guarded};
+use super::dispatch::ResponseFuture;
+use super::guard::{Admitted, guarded};
 use super::idempotency::IdempotencyKey;
 use super::input::{BodyInput, Query, read_body};
 use super::{App, Context, Gate, assemble_router, cluster, conditions, history};
@@ -36,6 +37,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Instant;
+use tower::ServiceExt;
 
 const COMMAND_PARAMS: &[&str] =
     &["session", "sequence", "acknowledged", "state", "encoding", "timeout_ms"];
@@ -130,28 +132,39 @@ impl CommandRoutes {
         }
         assemble_router(Arc::clone(&self.app), table)
     }
+}
 
-    /// Serves a request whose body has been read. Returns `None` if the request needs the router.
-    pub(crate) fn dispatch_fast<'a>(
-        &'a self,
-        request: &'a mut Request,
-        buffered: Buffered,
-    ) -> Option<BoxFuture<'a, Response>> {
-        let route = self.routes.iter().find(|route| route.path == request.uri().path())?;
-        if request.method() != Method::POST {
-            return None;
-        }
-        Some(Box::pin(route.serve(&self.app, request, buffered)))
+/// Serves the command routes without the router, which would cost more than their handlers.
+#[derive(Clone)]
+pub(crate) struct CommandDispatcher {
+    routes: Arc<CommandRoutes>,
+    router: Router,
+}
+
+impl CommandDispatcher {
+    pub(crate) fn new(routes: CommandRoutes) -> Self {
+        Self { router: routes.router(), routes: Arc::new(routes) }
+    }
+
+    pub(crate) fn dispatch(&self, mut request: Request) -> ResponseFuture {
+        let is_match =
+            |route: &Route| request.method() == Method::POST && route.path == request.uri().path();
+        let Some(position) = self.routes.routes.iter().position(is_match) else {
+            let response = self.router.clone().oneshot(request);
+            return Box::pin(async { response.await.into_response() });
+        };
+
+        let all = Arc::clone(&self.routes);
+        Box::pin(async move { all.routes[position].serve(&all.app, &mut request).await })
     }
 }
 
 impl Route {
     /// Does the work of the router: checks access, calls the handler and records the metrics.
-    async fn serve(&self, app: &App, request: &mut Request, buffered: Buffered) -> Response {
+    async fn serve(&self, app: &App, request: &mut Request) -> Response {
         let started = Instant::now();
         let handler = |admitted| self.call(app, admitted);
-        let mut response =
-            guarded(app, request, Some(self.path), Some(buffered), handler).await.into_response();
+        let mut response = guarded(app, request, Some(self.path), handler).await.into_response();
 
         app.record_response(self.path, &Method::POST, &mut response, started.elapsed());
         response

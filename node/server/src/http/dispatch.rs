@@ -4,11 +4,10 @@
 //! runtime if one is set. If members have their own host names, requests for another member are
 //! forwarded.
 
-use super::guard::{Admitted, Buffered, guarded};
+use super::guard::{Admitted, guarded};
 use super::store::long_polls::may_wait_for_keys;
 use super::store::{changes, counters, keys};
 use super::{App, Gate, VALUE_BYTES_MAX, build_router, history};
-use crate::http::headers::Header;
 use crate::member_thread::run_on;
 use crate::routing::{FORWARDED_BY, Location, Options, Points, SERVED_BY};
 use crate::web::access::ForwardedClient;
@@ -17,7 +16,6 @@ use axum::Router;
 use axum::body::HttpBody;
 use axum::extract::{Extension, Path, RawQuery, Request, State};
 use axum::http::Method;
-use axum::http::header::HOST;
 use axum::middleware::{self, Next};
 use axum::response::{IntoResponse, Response};
 use holm_runtime::handle::Node;
@@ -29,7 +27,7 @@ use std::time::Instant;
 use tokio::runtime::Handle;
 use tower::ServiceExt;
 
-type ResponseFuture = Pin<Box<dyn Future<Output = Response> + Send>>;
+pub(super) type ResponseFuture = Pin<Box<dyn Future<Output = Response> + Send>>;
 
 /// Dispatches requests to their handlers, bypassing the router for the most frequent ones. The
 /// responses are identical to the router's.
@@ -142,42 +140,10 @@ impl Dispatcher {
             Location::Anywhere => self.serve_locally(request),
             Location::Here(member) => {
                 let future = self.serve_locally(request);
-                Box::pin(async move { with_served_by(Some(member), future.await) })
+                Box::pin(async move { with_served_by(member, future.await) })
             }
             Location::Elsewhere => Box::pin(self.clone().forward(forwarder.clone(), request)),
         }
-    }
-
-    /// Like [`Self::dispatch`], for a request whose body has already been read. Returns `None`
-    /// unless the request bypasses the router and is served by this member.
-    pub(crate) fn dispatch_fast(
-        &self,
-        request: &mut Request,
-        buffered: Buffered,
-    ) -> Option<impl Future<Output = Response>> {
-        let (route, name) = FastRoute::classify(request)?;
-        let member = match self.locate_by_host(request, &buffered) {
-            Location::Anywhere => None,
-            Location::Here(member) => Some(member),
-            Location::Elsewhere => return None,
-        };
-
-        Some(async move {
-            let response = handle_fast_route(&self.app, route, name, request, Some(buffered)).await;
-            with_served_by(member, response)
-        })
-    }
-
-    /// Determines which member has to serve a request of the fast path. The server routes requests
-    /// only by their host.
-    fn locate_by_host(&self, request: &mut Request, buffered: &Buffered) -> Location {
-        let Some(forwarder) = &self.forwarder else { return Location::Anywhere };
-
-        request.headers_mut().clear();
-        if let Some(host) = buffered.headers.get(Header::Host) {
-            request.headers_mut().insert(HOST, host.clone());
-        }
-        forwarder.locate(request)
     }
 
     /// Forwards a request to another member, and records the response in the metrics.
@@ -187,8 +153,7 @@ impl Dispatcher {
 
         // This member only authenticates the client. The target checks the client's permissions.
         let handler = |admitted| self.try_forward(forwarder, admitted);
-        let mut response =
-            guarded(&self.app, &mut request, None, None, handler).await.into_response();
+        let mut response = guarded(&self.app, &mut request, None, handler).await.into_response();
 
         // In the metrics, all forwarded requests share the route label `handed over`.
         self.app.record_response("handed over", &method, &mut response, started.elapsed());
@@ -232,7 +197,7 @@ impl Dispatcher {
         };
 
         let app = Arc::clone(&self.app);
-        Box::pin(async move { handle_fast_route(&app, route, name, &mut request, None).await })
+        Box::pin(async move { handle_fast_route(&app, route, name, &mut request).await })
     }
 
     /// Serves a long poll for key changes, and records the response in the metrics.
@@ -242,8 +207,7 @@ impl Dispatcher {
         let started = Instant::now();
 
         let handler = |admitted| self.wait_for_changes(admitted);
-        let mut response =
-            guarded(app, &mut request, Some(ROUTE), None, handler).await.into_response();
+        let mut response = guarded(app, &mut request, Some(ROUTE), handler).await.into_response();
         app.record_response(ROUTE, &Method::GET, &mut response, started.elapsed());
         response
     }
@@ -274,12 +238,9 @@ impl Dispatcher {
     }
 }
 
-/// Adds the header that identifies the serving member, if the request was addressed to a specific
-/// member.
-fn with_served_by(member: Option<u64>, mut response: Response) -> Response {
-    if let Some(member) = member {
-        response.headers_mut().insert(SERVED_BY, member.into());
-    }
+/// Adds the header that identifies the serving member.
+fn with_served_by(member: u64, mut response: Response) -> Response {
+    response.headers_mut().insert(SERVED_BY, member.into());
     response
 }
 
@@ -290,14 +251,13 @@ async fn handle_fast_route(
     fast_route: FastRoute,
     name: String,
     request: &mut Request,
-    buffered: Option<Buffered>,
 ) -> Response {
     let method = request.method().clone();
     let started = Instant::now();
 
     let route = fast_route.route();
     let handler = |admitted| call_handler(app, fast_route, name, admitted);
-    let mut response = guarded(app, request, Some(route), buffered, handler).await.into_response();
+    let mut response = guarded(app, request, Some(route), handler).await.into_response();
 
     app.record_response(route, &method, &mut response, started.elapsed());
     response

@@ -1,5 +1,5 @@
-//! [`guarded`], the sequence of checks around every handler: in the router, on the fast path, in
-//! long polls and in forwarded requests.
+//! [`guarded`], the sequence of checks around every handler: in the router, beside it, in long
+//! polls and in forwarded requests.
 //!
 //! A request may wait for its body, for the cluster and for a slow reader. Its token must stay
 //! valid, with the same permissions, through all of these waits.
@@ -30,20 +30,15 @@ use tokio::sync::watch;
 
 /// Runs `handler` if the request passes all checks, and for as long as its token is valid.
 ///
-/// `route` is the route pattern. Without one, the client is only authenticated. The headers
-/// and the body are those in `buffered` if given, and are otherwise read from `request`.
+/// `route` is the route pattern. Without one, the client is only authenticated.
 pub(super) async fn guarded<'a, F: Future<Output = Result<Response, Problem>>>(
     app: &App,
     request: &'a mut Request,
     route: Option<&str>,
-    buffered: Option<Buffered>,
     handler: impl FnOnce(Admitted<'a>) -> F,
 ) -> Result<Response, Problem> {
     let operation = Operation::new(route, request.method());
-    let (mut headers, buffered_body) = match buffered {
-        Some(Buffered { headers, body }) => (headers, Some(body)),
-        None => (CommonHeaders::from(request.headers()), None),
-    };
+    let mut headers = CommonHeaders::from(request.headers());
 
     // The watch starts first, so that it can't miss a reload during the admission.
     let mut token = TokenWatch::start(app, headers.hash_token(), operation.access);
@@ -63,11 +58,8 @@ pub(super) async fn guarded<'a, F: Future<Output = Result<Response, Problem>>>(
 
     // The client decides when its body ends, so it could hold back a write until after a reload.
     let is_read = request.method().is_safe();
-    let (body, _memory_permit) = match buffered_body {
-        Some(body) => (body, None),
-        None if is_read => (Bytes::new(), None),
-        None => Box::pin(body::receive(&app.gate, request)).await?,
-    };
+    let (body, _memory_permit) =
+        if is_read { (Bytes::new(), None) } else { body::receive(&app.gate, request).await? };
     token.check()?;
 
     let author = if is_read { None } else { name_client(request, &token) };
@@ -96,12 +88,6 @@ fn name_client(request: &Request, token: &TokenWatch) -> Option<Arc<str>> {
     name.map(Arc::from).or_else(|| Some(address()?.to_string().into()))
 }
 
-/// The parts of a request that the fast path has read, and keeps outside the `Request`.
-pub(crate) struct Buffered {
-    pub(crate) headers: CommonHeaders,
-    pub(crate) body: Bytes,
-}
-
 /// A request that has passed the checks.
 pub(super) struct Admitted<'a> {
     pub(super) request: &'a mut Request,
@@ -128,7 +114,7 @@ pub(super) async fn guard_middleware(
 ) -> Result<Response, Problem> {
     let matched = request.extensions().get::<MatchedPath>().cloned();
     let route = matched.as_ref().map(route_label);
-    guarded(&app, &mut request, route, None, |admitted| async move {
+    guarded(&app, &mut request, route, |admitted| async move {
         Ok(next.run(admitted.into_request()).await)
     })
     .await

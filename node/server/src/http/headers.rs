@@ -1,14 +1,14 @@
 //! [`CommonHeaders`]: the request headers that the guard and the common handlers need.
 //!
-//! One pass over a request finds them, so later lookups hash nothing, and the fast path builds no
-//! `HeaderMap`. A handler of the router that needs another header extracts the whole map.
+//! One pass over a request finds them, so later lookups hash nothing. A handler of the router that
+//! needs another header extracts the whole map.
 
 use super::IDEMPOTENCY_HEADER;
 use crate::web::access::{PresentedToken, hash_bearer};
 use crate::web::commands::{STATE_VERSION_HEADER, TYPES_HEADER};
 use axum::extract::FromRequestParts;
 use axum::http::request::Parts;
-use axum::http::{HeaderMap, HeaderValue};
+use axum::http::{HeaderMap, HeaderName, HeaderValue};
 use std::convert::Infallible;
 use std::fmt;
 
@@ -49,9 +49,8 @@ impl Header {
         Self::Types,
     ];
 
-    /// Returns the common header with this name, in any case.
-    pub(crate) fn find(name: &str) -> Option<Self> {
-        Self::ALL.into_iter().find(|header| header.name().eq_ignore_ascii_case(name))
+    fn find(name: &HeaderName) -> Option<Self> {
+        Self::ALL.into_iter().find(|header| header.name() == name.as_str())
     }
 
     pub(crate) const fn name(self) -> &'static str {
@@ -113,18 +112,11 @@ impl CommonHeaders {
     }
 }
 
-/// Only the order of the values of one header matters.
-impl PartialEq for CommonHeaders {
-    fn eq(&self, other: &Self) -> bool {
-        Header::ALL.into_iter().all(|header| self.get_all(header).eq(other.get_all(header)))
-    }
-}
-
 impl From<&HeaderMap> for CommonHeaders {
     fn from(map: &HeaderMap) -> Self {
         let mut headers = Self::default();
         for (name, value) in map {
-            if let Some(header) = Header::find(name.as_str()) {
+            if let Some(header) = Header::find(name) {
                 headers.append(header, value.clone());
             }
         }

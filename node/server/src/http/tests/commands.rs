@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::http::commands::format::Encoding;
-use crate::http::commands::{CommandRoutes, with_queries, without_queries};
+use crate::http::commands::{CommandDispatcher, CommandRoutes, with_queries, without_queries};
 use crate::web::access::{Grant, Token, TokenEntry, TokenRole, Tokens};
 use crate::web::commands::PATHS;
 use holm_runtime::testing::Counter;
@@ -102,12 +102,13 @@ fn json_body_with_unknown_field_is_refused() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn roles_apply_in_router_and_fast_path() {
+async fn roles_apply_with_and_without_router() {
     let cluster = Cluster::<Counter>::start(1).await;
     let gate = Arc::new(Gate::default());
     let routes =
         CommandRoutes::new(Arc::clone(&gate), cluster[1].handle(), with_queries(&cluster[1], None));
     let router = routes.router();
+    let dispatcher = CommandDispatcher::new(routes);
     let token = Token::generate().unwrap();
 
     for (role, prefixes, statuses) in [
@@ -127,9 +128,8 @@ async fn roles_apply_in_router_and_fast_path() {
             };
             assert_eq!(call(&router, request()).await.status, status, "{role} {path}");
 
-            let buffered = Buffered { headers: request().headers().into(), body: body.into() };
-            let fast = routes.dispatch_fast(&mut request(), buffered).unwrap().await;
-            assert_eq!(fast.status().as_u16(), status, "{role} {path}");
+            let direct = dispatcher.dispatch(request()).await;
+            assert_eq!(direct.status().as_u16(), status, "{role} {path}");
         }
     }
 }

@@ -200,6 +200,6 @@ async fn request_passes_its_token_to_the_node() {
     };
 
     let mut request = request(&token, "PUT /v1/kv/a");
-    let response = guard::guarded(api.app(), &mut request, None, None, handler).await;
+    let response = guard::guarded(api.app(), &mut request, None, handler).await;
     assert_eq!(response.into_response().status(), StatusCode::IM_A_TEAPOT);
 }
