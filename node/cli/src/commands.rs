@@ -40,6 +40,7 @@ mod token;
 mod topology;
 mod usage;
 mod verify;
+mod window;
 
 use crate::client::Endpoint;
 use crate::{bench, demo, interrupt};
@@ -53,7 +54,7 @@ use holm_server::member_thread::{ThreadLayout, shut_down_runtime};
 #[cfg(any(test, feature = "fuzzing"))]
 pub(crate) use kv::export_file::fuzz as fuzz_export;
 pub(crate) use output::print;
-use output::{StdoutWriter, print_error, print_output, print_raw, table_cell};
+use output::{StdoutWriter, print_error, print_output, print_raw, print_text, table_cell};
 use std::future::Future;
 use std::pin::Pin;
 use std::process::ExitCode;

@@ -43,7 +43,7 @@ pub fn escape_lines(text: &str) -> Cow<'_, str> {
 /// Escapes the unprintable characters of `text`, apart from those in `kept`.
 fn escape_except<'a>(text: &'a str, kept: &[char]) -> Cow<'a, str> {
     let needs_escape = |character| is_unprintable(character) && !kept.contains(&character);
-    if !text.contains(needs_escape) {
+    if is_plain_ascii(text, kept.contains(&'\n')) || !text.contains(needs_escape) {
         return Cow::Borrowed(text);
     }
 
@@ -58,23 +58,35 @@ fn escape_except<'a>(text: &'a str, kept: &[char]) -> Cow<'a, str> {
     Cow::Owned(escaped)
 }
 
+/// Returns whether `text` has only printable ASCII, and perhaps line feeds. The loop has no early
+/// exit, so that the compiler vectorizes it.
+fn is_plain_ascii(text: &str, allows_line_feed: bool) -> bool {
+    let is_plain = |byte| matches!(byte, b' '..=b'~') | (allows_line_feed & (byte == b'\n'));
+    text.bytes().fold(true, |all, byte| all & is_plain(byte))
+}
+
+/// Returns the number of columns that a terminal needs for escaped text.
+fn width(escaped: &str) -> usize {
+    if escaped.is_ascii() { escaped.len() } else { escaped.width() }
+}
+
 /// Escapes the cells of each row, and pads them so that the columns line up. Returns one line for
 /// each row.
 pub fn align_columns(rows: &[Vec<String>]) -> Vec<String> {
     let columns = rows.first().map_or(0, Vec::len);
-    let width = |column: usize| rows.iter().map(|row| escape(&row[column]).width()).max();
-    let widths: Vec<usize> = (0..columns).map(|column| width(column).unwrap_or(0)).collect();
+    let widest = |column: usize| rows.iter().map(|row| width(&escape(&row[column]))).max();
+    let widths: Vec<usize> = (0..columns).map(|column| widest(column).unwrap_or(0)).collect();
 
     let line = |row: &Vec<String>| {
-        let mut line = String::new();
+        let mut line = String::with_capacity(row.iter().map(|cell| cell.len() + COLUMN_GAP).sum());
         let mut padding = 0;
-        for (cell, width) in row.iter().map(|cell| escape(cell)).zip(&widths) {
+        for (cell, column_width) in row.iter().map(|cell| escape(cell)).zip(&widths) {
             // Padding is written only before text, so that no line ends with it.
             if !cell.is_empty() {
                 line.extend(std::iter::repeat_n(' ', std::mem::take(&mut padding)));
             }
             line.push_str(&cell);
-            padding += width - cell.width() + COLUMN_GAP;
+            padding += column_width - width(&cell) + COLUMN_GAP;
         }
         line
     };

@@ -51,10 +51,10 @@ fn partial_import_is_unknown() {
     let cluster = TestCluster::start(1, "store_bytes_max = 1048576");
     let record = |key| format!("{}\n", json!({ "key": key, "text": "x".repeat(700_000) }));
     fs::write(cluster.path("keys"), record("a") + &record("b")).unwrap();
-    cluster.holm(1, "kv import keys").fails(UNKNOWN, "after 1 of 2 records");
+    cluster.holm(1, "kv import keys").fails(UNKNOWN, "the first 1 of 2 records");
 
     fs::write(cluster.path("keys"), record("b")).unwrap();
-    cluster.holm(1, "kv import keys").fails(FAILED, "after 0 of 1 records");
+    cluster.holm(1, "kv import keys").fails(FAILED, "the first 0 of 1 records");
 }
 
 #[test]

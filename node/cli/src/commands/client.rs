@@ -370,9 +370,20 @@ impl ClientArgs {
     /// A request's idempotency key is replaced by one that derives from the command's key, so that
     /// the user can repeat the whole command.
     pub(super) async fn send(&self, request: &ClientRequest) -> Result<ClientResponse, Failure> {
-        let key = request.key.as_ref().map(|_| self.next_write_key());
-        let request = ClientRequest { key, ..request.clone() };
-        let mut retry = self.retry(&request, Mode::Request)?;
+        self.send_with_own_key(&self.with_write_key(request.clone())).await
+    }
+
+    /// Replaces the request's idempotency key, if it has one, by the command's next one.
+    pub(super) fn with_write_key(&self, request: ClientRequest) -> ClientRequest {
+        ClientRequest { key: request.key.map(|_| self.next_write_key()), ..request }
+    }
+
+    /// Like [`send`](Self::send), for a request from [`with_write_key`](Self::with_write_key).
+    pub(super) async fn send_with_own_key(
+        &self,
+        request: &ClientRequest,
+    ) -> Result<ClientResponse, Failure> {
+        let mut retry = self.retry(request, Mode::Request)?;
         let result = retry.send().await;
         self.conclude(&retry, result, request.key.as_ref().and(self.write_key.get()))
     }

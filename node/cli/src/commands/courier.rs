@@ -9,6 +9,7 @@ pub(super) mod inspect;
 mod leftovers;
 mod policy;
 mod requests;
+mod upload;
 
 use super::client::{fetch_json, send_request};
 use super::{

@@ -4,6 +4,7 @@ use std::fmt::{Display, Write};
 use std::sync::atomic::{AtomicBool, Ordering};
 
 /// A failed command: the exit code and a one-line error message.
+#[derive(Clone)]
 pub(crate) struct Failure {
     pub(super) code: u8,
     pub(super) message: String,

@@ -26,7 +26,12 @@ pub(super) fn print_output(
 /// Prints text or JSON, and escapes all control characters except line feeds and tabs. A closed
 /// pipe is not an error.
 pub(crate) fn print(text: &[u8]) -> Result<(), Failure> {
-    write_stdout(escape_lines(&String::from_utf8_lossy(text)).as_bytes())
+    print_text(&String::from_utf8_lossy(text))
+}
+
+/// Like [`print`], but faster for much text.
+pub(super) fn print_text(text: &str) -> Result<(), Failure> {
+    write_stdout(escape_lines(text).as_bytes())
 }
 
 /// Prints a value exactly into a pipe or a file. On a terminal, prints it as escaped text with a

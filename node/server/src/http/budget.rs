@@ -9,7 +9,7 @@ use crate::limits::HttpLimit;
 use crate::web::response::Problem;
 use axum::body::{Body, Bytes, HttpBody};
 use axum::response::Response;
-use base64ct::{Base64, Encoding};
+use base64::prelude::{BASE64_STANDARD, Engine};
 use holm_runtime::handle::read::{ReadOptions, ReadResult};
 use holm_runtime::store::Store;
 use hyper::body::{Frame, SizeHint};
@@ -331,7 +331,7 @@ impl SharedValue {
     /// Returns the value in base64, which is encoded on first use. The value's memory stays
     /// reserved while the result lives.
     pub(super) fn base64(self: Arc<Self>) -> Bytes {
-        let encoded = self.base64.get_or_init(|| Base64::encode_string(&self.raw).into());
+        let encoded = self.base64.get_or_init(|| BASE64_STANDARD.encode(&self.raw).into());
         with_guard(encoded.clone(), self)
     }
 }

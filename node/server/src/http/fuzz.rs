@@ -12,7 +12,7 @@ use crate::http::headers::{CommonHeaders, Header};
 use crate::web::access::parse_bearer;
 use crate::web::commands::decode_response;
 use axum::http::{HeaderMap, HeaderName, HeaderValue, Uri, Version};
-use base64ct::{Base64, Encoding};
+use base64::prelude::{BASE64_STANDARD, Engine};
 use bytes::{Bytes, BytesMut};
 use holm_runtime::handle::remote::SessionId;
 use holm_runtime::store::Change;
@@ -162,7 +162,7 @@ pub(crate) fn parse_transaction(data: &[u8]) -> bool {
     assert!(keys.iter().all(|key| (1..=KEY_BYTES_MAX).contains(&key.len())));
 
     let put = put.iter().map(|(key, put)| {
-        let value = Base64::encode_string(&put.value);
+        let value = BASE64_STANDARD.encode(&put.value);
         let keep_ttl = transaction.keep_ttl.contains(key);
         let fields = json!({ "value": value, "ttl_ms": put.ttl_ms, "keep_ttl": keep_ttl });
         (key.clone(), fields)

@@ -104,6 +104,13 @@ impl Verification {
 }
 
 impl<V: Payload, Q: Payload, A: Payload> Couriers<V, Q, A> {
+    /// Returns the number of the chunk that the import of `bundle` needs next, if it is in progress.
+    #[doc(hidden)]
+    pub fn next_chunk(&self, bundle: u64) -> Option<u64> {
+        let mut imports = self.by_name.values().filter_map(|courier| courier.import.as_ref());
+        imports.find(|import| import.bundle == bundle)?.status.next
+    }
+
     /// Imports one chunk of a bundle, and returns the progress of the import. A chunk that was
     /// already imported changes nothing, and a chunk that arrives too early is rejected.
     ///

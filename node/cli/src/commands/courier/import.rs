@@ -3,19 +3,16 @@
 
 use super::leftovers::{Cause, Context, Leftover, Verdict};
 use super::requests::report_refusals;
-use super::{
-    KeyArgs, fetch_couriers, format_age, format_prefixes, format_time_ahead, pluralize,
-    postcard_request,
-};
+use super::upload::{Sent, Upload};
+use super::{KeyArgs, fetch_couriers, format_age, format_prefixes, format_time_ahead, pluralize};
 use crate::commands::client::{NOT_HOLM_ERROR, check_status};
+use crate::commands::window::Window;
 use crate::commands::{ClientArgs, Failure, print, print_error};
 use crate::progress::Spinner;
 use holm_runtime::courier::{
-    Bundle, BundleError, Directory, DirectoryTree, History, ImportStatus, Label, Manifest, Medium,
+    Bundle, BundleError, Directory, DirectoryTree, ImportStatus, Label, Manifest, Medium,
     NewOrigin, Summary, find, printable_name,
 };
-use holm_runtime::store::remote::Delivery;
-use holm_server::http::store::couriers::bundles::ImportChecks;
 use holm_server::http::store::couriers::{
     FORK, MAYBE_OLDER, OLD_BUNDLE, OTHER_ORIGIN, REPLACED_KEY, now_ms,
 };
@@ -24,6 +21,7 @@ use holm_transport::{KeyPair, PublicKey};
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
+use tokio::sync::Mutex;
 
 /// The number of levels of subdirectories that are searched for bundles.
 pub(super) const DIRECTORY_DEPTH_MAX: usize = 4;
@@ -73,6 +71,18 @@ impl From<BundleError> for ImportError {
     fn from(error: BundleError) -> Self {
         Self::Invalid(error)
     }
+}
+
+/// Returns the progress after a chunk was sent, or the reason why the import ends.
+fn to_status(sent: Result<Sent, Failure>) -> Result<ImportStatus, ImportError> {
+    let response = match sent.map_err(|failure| ImportError::NoResponse(failure.message))? {
+        Sent::Accepted(status) => return Ok(status),
+        Sent::Rejected(response) => response,
+    };
+
+    let body = response.json::<Value>().unwrap_or_default();
+    check_status(response).map_err(|text| ImportError::Rejected(body, text))?;
+    Err(ImportError::NoResponse(NOT_HOLM_ERROR.to_owned()))
 }
 
 /// The state of one run of `holm courier import`.
@@ -230,39 +240,13 @@ impl Importer<'_> {
         on_new_origin: NewOrigin,
     ) -> Result<ImportStatus, ImportError> {
         let _progress = Spinner::indefinite(format!("importing {}", printable_name(bundle.name())));
-        bundle
-            .import_checked(&self.key_pair, on_new_origin, |chunk, history| {
-                self.send_chunk(chunk, history)
-            })
-            .await
-    }
+        let window = Window::default();
+        let upload = Mutex::new(Upload::new(self.client_args, &window, self.args.force));
 
-    /// Sends one bundle chunk to the cluster, and returns the import progress that the member
-    /// reports. `history` is the data by which the member detects a rollback. The history and the
-    /// `--force` flag are appended to the chunk as `ImportChecks`.
-    async fn send_chunk(
-        &self,
-        chunk: Delivery,
-        history: Option<History>,
-    ) -> Result<ImportStatus, ImportError> {
-        const PATH: &str = "/v1/bundles/pieces";
-
-        // The member admits or rejects a bundle at its first chunk, so only that one needs
-        // `--force`.
-        let checks = ImportChecks { history, force: self.args.force && chunk.number == 0 };
-        let request = if checks == ImportChecks::default() {
-            postcard_request(PATH, &chunk)
-        } else {
-            postcard_request(PATH, &(&chunk, checks))
-        };
-        drop(chunk);
-
-        let response = self.client_args.send(&request).await;
-        let response = response.map_err(|failure| ImportError::NoResponse(failure.message))?;
-
-        let body = response.json::<Value>().unwrap_or_default();
-        let response = check_status(response).map_err(|text| ImportError::Rejected(body, text))?;
-        response.json().ok_or_else(|| ImportError::NoResponse(NOT_HOLM_ERROR.to_owned()))
+        let send = async |chunk, history| to_status(upload.lock().await.send(chunk, history).await);
+        let result = bundle.import_checked(&self.key_pair, on_new_origin, &send).await;
+        upload.into_inner().finish().await;
+        result
     }
 
     /// Imports one sender's bundles as a reset, which replaces the keys imported from that sender

@@ -1,10 +1,10 @@
 //! The commands that read keys and counters with `--backup`, and so need no cluster.
 
-use super::export_file::{header_line, to_line, trailer_line};
+use super::export_file::{header_line, to_lines, trailer_line};
 use super::listing::{Change, print_remaining_ttl};
 use crate::commands::client::{Counter, print_counters};
 use crate::commands::input::Input;
-use crate::commands::{Failure, Output, StdoutWriter, print, print_error, print_raw};
+use crate::commands::{Failure, Output, StdoutWriter, print, print_error, print_raw, print_text};
 use crate::progress::Spinner;
 use holm_runtime::store::Store;
 use holm_runtime::store::page::KeyFilter;
@@ -73,12 +73,11 @@ pub(super) fn export(file: &Path, prefix: &str) -> Result<(), Failure> {
         let page = store.page(&filter, cursor.as_ref()).expect("the cursor is of this store");
         records += page.keys.len();
 
-        let mut lines = String::new();
-        for entry in page.keys {
+        let changes = page.keys.into_iter().map(|entry| {
             let ttl_ms = remaining_ttl_ms(&backup, &entry.key);
-            lines += &to_line(&Change::of_entry(entry, ttl_ms));
-        }
-        print(lines.as_bytes())?;
+            Change::of_entry(entry, ttl_ms)
+        });
+        print_text(&to_lines(changes))?;
 
         if !page.more {
             break;

@@ -3,8 +3,13 @@
 use super::listing::Changes;
 use crate::client::{ClientRequest, percent_encode};
 use crate::commands::client::fetch_json;
+use crate::commands::window::Window;
 use crate::commands::{ClientArgs, Failure};
+use futures_util::future::try_join_all;
 use std::collections::BTreeSet;
+
+/// The size that a page without values is assumed to have.
+const PAGE_BYTES: usize = 64 << 10;
 
 /// Returns those of the sorted, distinct `keys` that exist.
 ///
@@ -13,30 +18,54 @@ use std::collections::BTreeSet;
 /// however many other keys the cluster has.
 pub(super) async fn find_existing(
     client_args: &ClientArgs,
+    window: &Window,
     keys: &[&str],
 ) -> Result<BTreeSet<String>, Failure> {
     let mut existing = BTreeSet::new();
-    let mut groups = vec![keys];
-    while let Some(group) = groups.pop() {
-        let (parameter, name) = match group {
-            [] => continue,
-            [key] => ("key", *key),
-            [first, .., last] => ("prefix", common_prefix(first, last)),
-        };
-        let path = format!("/v1/kv?{parameter}={}&values=false", percent_encode(name));
-        let page: Changes = fetch_json(client_args, &ClientRequest::get(path)).await?;
+    let mut groups = Vec::from_iter((!keys.is_empty()).then_some(keys));
+    while !groups.is_empty() {
+        let lookups =
+            groups.into_iter().map(|group| window.send(PAGE_BYTES, look_up(client_args, group)));
+        let findings = try_join_all(lookups).await?;
 
-        if page.more && group.len() > 1 {
-            let last_listed = page.keys.last().map_or("", |change| &change.key);
-            let unsettled = &group[group.partition_point(|key| *key <= last_listed)..];
-            let next_character = |key: &str| key[name.len()..].chars().next();
-            groups.extend(unsettled.chunk_by(|a, b| next_character(a) == next_character(b)));
+        groups = Vec::new();
+        for Finding { found, unsettled } in findings {
+            existing.extend(found);
+            groups.extend(unsettled);
         }
-
-        let listed = page.keys.into_iter().map(|change| change.key);
-        existing.extend(listed.filter(|key| group.binary_search(&key.as_str()).is_ok()));
     }
     Ok(existing)
+}
+
+/// What one page shows about a group of keys.
+struct Finding<'a> {
+    found: Vec<String>,
+    /// The keys beyond the page, in groups with longer prefixes.
+    unsettled: Vec<&'a [&'a str]>,
+}
+
+async fn look_up<'a>(
+    client_args: &ClientArgs,
+    group: &'a [&'a str],
+) -> Result<Finding<'a>, Failure> {
+    let (parameter, name) = match group {
+        [first, .., last] => ("prefix", common_prefix(first, last)),
+        _ => ("key", group[0]),
+    };
+    let path = format!("/v1/kv?{parameter}={}&values=false", percent_encode(name));
+    let page: Changes = fetch_json(client_args, &ClientRequest::get(path)).await?;
+
+    let mut unsettled = Vec::new();
+    if page.more && group.len() > 1 {
+        let last_listed = page.keys.last().map_or("", |change| &change.key);
+        let rest = &group[group.partition_point(|key| *key <= last_listed)..];
+        let next_character = |key: &str| key[name.len()..].chars().next();
+        unsettled.extend(rest.chunk_by(|a, b| next_character(a) == next_character(b)));
+    }
+
+    let listed = page.keys.into_iter().map(|change| change.key);
+    let found = listed.filter(|key| group.binary_search(&key.as_str()).is_ok()).collect();
+    Ok(Finding { found, unsettled })
 }
 
 fn common_prefix<'a>(first: &'a str, second: &str) -> &'a str {

@@ -1,10 +1,10 @@
 //! `holm kv export`: streams keys to standard output in constant memory.
 
-use super::export_file::{header_line, to_line, trailer_line};
-use super::listing::fetch_page;
-use super::scan::{Rounds, Spool};
+use super::export_file::{header_line, to_lines, trailer_line};
+use super::listing::{Changes, fetch_page};
+use super::scan::{Rounds, Spool, scan};
 use crate::commands::output::print_error;
-use crate::commands::{ClientArgs, Consistency, Failure, StdoutWriter, print};
+use crate::commands::{ClientArgs, Consistency, Failure, print_text};
 
 /// The number of rounds that are printed at once. Later rounds are spooled, so that a slow consumer
 /// does not keep the export from catching up with the writers.
@@ -19,15 +19,38 @@ pub(super) async fn export(
     prefix: &str,
     consistency: Consistency,
 ) -> Result<(), Failure> {
-    let mut cursor = None;
-    let mut records = 0;
-    let mut rounds = Rounds::default();
-    let mut spool = Spool::default();
+    let fetch = async |cursor: Option<&str>| {
+        fetch_page(client_args, courier, prefix, cursor, consistency).await
+    };
+    let Export { records, revision, spool, .. } =
+        scan(fetch, Export::default(), Export::add).await?;
+    let Some(revision) = revision else { return Ok(()) };
 
-    while StdoutWriter::has_reader() {
-        let page = fetch_page(client_args, courier, prefix, cursor.as_deref(), consistency).await?;
-        if cursor.is_none() {
-            print(header_line().as_bytes())?;
+    let mut spool = spool.into_reader()?;
+    while let Some(lines) = spool.next()? {
+        print_text(&lines)?;
+    }
+
+    if records == 0 && !prefix.is_empty() {
+        print_error(&format!("no key starts with `{prefix}`"));
+    }
+    print_text(&trailer_line(records, revision))
+}
+
+#[derive(Default)]
+struct Export {
+    has_header: bool,
+    records: usize,
+    rounds: Rounds,
+    spool: Spool,
+    /// The revision of the last page, once that has arrived.
+    revision: Option<u64>,
+}
+
+impl Export {
+    fn add(&mut self, page: Changes) -> Result<(), Failure> {
+        if !std::mem::replace(&mut self.has_header, true) {
+            print_text(&header_line())?;
         } else if page.reset {
             // The member has restarted the listing, but printed records can't be taken back.
             return Err("the export is incomplete, because the cluster was restored or too many \
@@ -35,27 +58,15 @@ pub(super) async fn export(
                 .into());
         }
 
-        // Each round reads the changes made during the previous one. Later rounds are buffered, so
-        // that a slow consumer does not keep the export from catching up with the writers.
-        rounds.record(&page)?;
-        let lines: String = page.keys.iter().map(to_line).collect();
-        if rounds.count <= STREAMED_ROUNDS_MAX {
-            print(lines.as_bytes())?;
-        } else {
-            spool.write(&lines)?;
-        }
-        records += page.keys.len();
+        self.rounds.record(&page)?;
+        self.records += page.keys.len();
+        self.revision = (!page.more).then_some(page.revision);
 
-        if !page.more {
-            for line in spool.into_lines()? {
-                print((line? + "\n").as_bytes())?;
-            }
-            if records == 0 && !prefix.is_empty() {
-                print_error(&format!("no key starts with `{prefix}`"));
-            }
-            return print(trailer_line(records, page.revision).as_bytes());
+        let lines = to_lines(page.keys);
+        if self.rounds.count <= STREAMED_ROUNDS_MAX {
+            print_text(&lines)
+        } else {
+            self.spool.push(&lines)
         }
-        cursor = Some(page.since);
     }
-    Ok(())
 }

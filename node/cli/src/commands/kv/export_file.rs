@@ -9,7 +9,7 @@
 //!
 //! A header requires a trailer, which reveals a truncated file. A file may omit both.
 
-use base64ct::{Base64, Encoding};
+use base64::prelude::{BASE64_STANDARD, Engine};
 use holm_runtime::store::Put;
 use holm_server::http::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
 use holm_server::json::from_json_text;
@@ -57,22 +57,37 @@ pub(super) fn trailer_line(records: usize, revision: u64) -> String {
     to_line(&json!({ "records": records, "revision": revision }))
 }
 
-/// Formats one line. Non-ASCII characters are escaped, because Windows PowerShell would decode them
-/// with the console's code page when it redirects the output.
+/// Formats one line, as [`to_lines`] does.
 pub(in crate::commands) fn to_line(value: &impl Serialize) -> String {
-    let json = serde_json::to_string(value).expect("strings and numbers are serializable");
+    to_lines([value])
+}
+
+/// Formats one line for each value. Non-ASCII characters are escaped, because Windows PowerShell
+/// would decode them with the console's code page when it redirects the output.
+pub(super) fn to_lines(values: impl IntoIterator<Item: Serialize>) -> String {
+    let json = json_lines(values);
     if json.is_ascii() {
-        return json + "\n";
+        return json;
     }
 
-    let mut line = String::new();
+    let mut lines = String::with_capacity(json.len());
     for unit in json.encode_utf16() {
         match u8::try_from(unit).ok().filter(u8::is_ascii) {
-            Some(byte) => line.push(byte.into()),
-            None => write!(line, "\\u{unit:04x}").expect("a String can grow"),
+            Some(byte) => lines.push(byte.into()),
+            None => write!(lines, "\\u{unit:04x}").expect("a String can grow"),
         }
     }
-    line + "\n"
+    lines
+}
+
+/// Formats values as JSON Lines.
+pub(super) fn json_lines(values: impl IntoIterator<Item: Serialize>) -> String {
+    let mut json = Vec::new();
+    for value in values {
+        serde_json::to_writer(&mut json, &value).expect("strings and numbers are serializable");
+        json.push(b'\n');
+    }
+    String::from_utf8(json).expect("JSON is UTF-8")
 }
 
 /// Returns whether `input` begins like an export, or like the output of `holm kv list -o json`.
@@ -187,7 +202,8 @@ impl Line {
         let value = match (self.value, self.text, self.removed) {
             (None, None, true) => return Ok((key, None)),
             (None, Some(text), false) => text.into_bytes(),
-            (Some(value), None, false) => Base64::decode_vec(&value)
+            (Some(value), None, false) => BASE64_STANDARD
+                .decode(&value)
                 .map_err(|_| "value is not valid padded base64; use text for plain text")?,
             _ => {
                 return Err(format!("`{key}` needs one of value, text and removed; {RECORD_HINT}"));
@@ -221,7 +237,7 @@ pub(crate) fn fuzz(data: &[u8]) -> bool {
 
     let to_json = |(key, put): &Record| match put {
         Some(Put { value, ttl_ms }) => {
-            json!({ "key": key, "value": Base64::encode_string(value), "ttl_ms": ttl_ms })
+            json!({ "key": key, "value": BASE64_STANDARD.encode(value), "ttl_ms": ttl_ms })
         }
         None => json!({ "key": key, "removed": true }),
     };

@@ -1,19 +1,21 @@
 //! `holm kv list`, the key mirror of `holm kv watch`, and their output formats.
 
-use super::scan::{Rounds, Spool};
+use super::export_file::json_lines;
+use super::scan::{Rounds, Spool, scan};
 use super::with_courier;
 use crate::client::percent_encode;
 use crate::commands::client::{fetch_json, send_request};
 use crate::commands::courier::explain_empty_listing;
-use crate::commands::{ClientArgs, Consistency, Failure, Output, print, table_cell};
-use base64ct::{Base64, Encoding};
+use crate::commands::{ClientArgs, Consistency, Failure, Output, print, print_text, table_cell};
+use base64::prelude::{BASE64_STANDARD, Engine};
 use holm_runtime::store::page::PageEntry;
 use holm_server::terminal::{align_columns, escape};
 use serde::{Deserialize, Serialize};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::hash::BuildHasher;
 
-/// The amount of JSON whose rows are aligned and printed together.
-const BATCH_BYTES_MAX: usize = 1 << 20;
+/// The amount of text that is collected for one write to standard output.
+const PRINTED_BYTES_MIN: usize = 64 << 10;
 
 /// The fields that `holm kv list` prints.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -32,105 +34,96 @@ pub(super) async fn list(
     fields: Fields,
     consistency: Consistency,
 ) -> Result<(), Failure> {
+    let fetch = async |cursor: Option<&str>| {
+        fetch_page(client_args, courier, prefix, cursor, consistency).await
+    };
+
     // A later page may change keys of an earlier one, so nothing is printed before the last page.
-    // `rounds` fails if the keys keep changing faster than they are read.
-    let mut listing = Listing::default();
-    let mut rounds = Rounds::default();
-    let mut cursor = None;
-    loop {
-        let mut page =
-            fetch_page(client_args, courier, prefix, cursor.as_deref(), consistency).await?;
-        rounds.record(&page)?;
-        if fields == Fields::Keys {
-            for change in &mut page.keys {
-                change.value = None;
-            }
-        }
-
-        cursor = page.more.then(|| page.since.clone());
-        listing.apply(page)?;
-        if cursor.is_none() {
-            break;
-        }
-    }
-
+    let listing = scan(fetch, Listing::new(output, fields), Listing::add).await?;
     if listing.last_key.is_none()
         && let Some(name) = courier
     {
         explain_empty_listing(client_args, name, prefix).await;
     }
-
-    listing.for_each_batch(|keys| {
-        let text = if output == Output::Table && fields == Fields::Keys {
-            keys.iter().map(|change| escape(&change.key) + "\n").collect()
-        } else {
-            format_changes(keys.iter(), output)?
-        };
-        print(text.as_bytes())
-    })
+    listing.write(print_text)
 }
 
-/// The keys received so far. Only those that changed during the listing are held in memory.
-#[derive(Default)]
+/// The lines to print. Only those of keys that changed during the listing are held in memory.
 struct Listing {
-    /// The keys that arrived in ascending order, up to `last_key`, as JSON Lines.
+    output: Output,
+    fields: Fields,
+    rounds: Rounds,
+    /// The keys that arrived in ascending order, up to `last_key`, each followed by its line.
     sorted: Spool,
     last_key: Option<String>,
-    /// The later changes of keys up to `last_key`.
-    changes: BTreeMap<String, Change>,
+    /// The later lines of keys up to `last_key`. That of a deleted key is empty.
+    changed: BTreeMap<String, String>,
 }
 
 impl Listing {
+    fn new(output: Output, fields: Fields) -> Self {
+        let (rounds, sorted, changed) = Default::default();
+        Self { output, fields, rounds, sorted, last_key: None, changed }
+    }
+
     /// Adds a page to the listing. A page with `reset` starts the listing again.
-    fn apply(&mut self, page: Changes) -> Result<(), Failure> {
+    fn add(&mut self, mut page: Changes) -> Result<(), Failure> {
+        self.rounds.record(&page)?;
         if page.reset {
-            *self = Self::default();
+            self.sorted = Spool::default();
+            self.last_key = None;
+            self.changed.clear();
         }
 
-        // Keys in ascending order are appended to `sorted`, which may be on disk. Any other key has
-        // changed during the listing, and is kept in memory to be merged in at the end.
-        for change in page.keys {
-            if Some(&change.key) <= self.last_key.as_ref() {
-                self.changes.insert(change.key.clone(), change);
-            } else if !change.removed {
-                self.sorted.write(&(serde_json::to_string(&change)? + "\n"))?;
-                self.last_key = Some(change.key);
+        let text = self.format(&mut page.keys);
+        let mut lines = text.split_inclusive('\n');
+        for Change { key, removed, .. } in page.keys {
+            let line = if removed { "" } else { lines.next().expect("a line for each key") };
+            if Some(&key) <= self.last_key.as_ref() {
+                self.changed.insert(key, line.to_owned());
+            } else if !removed {
+                self.sorted.push(&key)?;
+                self.sorted.push(line)?;
+                self.last_key = Some(key);
             }
         }
         Ok(())
     }
 
-    /// Merges the changes that were made during the listing into the sorted keys, and passes the
-    /// result to `visit` in batches, to bound the memory use. No change sorts after the last key.
-    fn for_each_batch(
-        self,
-        mut visit: impl FnMut(Vec<Change>) -> Result<(), Failure>,
-    ) -> Result<(), Failure> {
-        let mut changes = self.changes.into_values().peekable();
-        let mut batch = Vec::new();
-        let mut bytes = 0;
-        for line in self.sorted.into_lines()? {
-            let line = line?;
-            let listed: Change = serde_json::from_str(&line)?;
-
-            while let Some(earlier) = changes.next_if(|change| change.key < listed.key) {
-                if !earlier.removed {
-                    batch.push(earlier);
-                }
-            }
-
-            let latest = changes.next_if(|change| change.key == listed.key).unwrap_or(listed);
-            if !latest.removed {
-                batch.push(latest);
-            }
-
-            bytes += line.len();
-            if bytes >= BATCH_BYTES_MAX {
-                visit(std::mem::take(&mut batch))?;
-                bytes = 0;
+    /// Returns one line for each key of a page that exists.
+    fn format(&self, page: &mut [Change]) -> String {
+        if self.fields == Fields::Keys {
+            for change in &mut *page {
+                change.value = None;
             }
         }
-        visit(batch)
+
+        let keys = page.iter().filter(|change| !change.removed);
+        if self.output == Output::Table && self.fields == Fields::Keys {
+            return keys.map(|change| escape(&change.key) + "\n").collect();
+        }
+        format_changes(keys, self.output)
+    }
+
+    /// Merges the changed keys into the sorted ones, and passes the lines to `print` in parts. No
+    /// changed key sorts after the last key.
+    fn write(self, mut print: impl FnMut(&str) -> Result<(), Failure>) -> Result<(), Failure> {
+        let mut sorted = self.sorted.into_reader()?;
+        let mut changed = self.changed.into_iter().peekable();
+        let mut text = String::new();
+
+        while let Some((key, line)) = sorted.next()?.zip(sorted.next()?) {
+            while let Some((_, line)) = changed.next_if(|(other, _)| *other < key) {
+                text += &line;
+            }
+            text += &changed.next_if(|(other, _)| *other == key).map_or(line, |(_, line)| line);
+
+            if text.len() >= PRINTED_BYTES_MIN {
+                print(&text)?;
+                text.clear();
+            }
+        }
+        print(&text)
     }
 }
 
@@ -180,7 +173,7 @@ async fn fetch(
     fetch_json(client_args, &with_courier(courier, request)).await
 }
 
-fn page_path(prefix: &str, since: Option<&str>) -> String {
+pub(super) fn page_path(prefix: &str, since: Option<&str>) -> String {
     let since = since.map(|since| format!("&since={}", percent_encode(since)));
     format!("/v1/kv?prefix={}{}", percent_encode(prefix), since.unwrap_or_default())
 }
@@ -216,57 +209,44 @@ impl Change {
         PageEntry { key, revision, value }: PageEntry,
         ttl_ms: Option<u64>,
     ) -> Self {
-        let value = value.map(|value| Base64::encode_string(&value));
+        let value = value.map(|value| BASE64_STANDARD.encode(&value));
         Self { key, revision, removed: value.is_none(), value, ttl_ms }
     }
 }
 
-/// A client-side copy of the keys received so far, and the cursor for the next request.
+/// A client-side copy of the keys received so far.
 #[derive(Default)]
 pub(super) struct KeyMirror {
-    keys: BTreeMap<String, Change>,
+    keys: HashMap<String, Version>,
     /// The mirrored keys that the server has not sent again since it last restarted the listing
     /// (`reset`). A key that is still in this set after the last page was deleted on the server.
     unconfirmed: BTreeSet<String>,
-    since: Option<String>,
 }
 
-impl KeyMirror {
-    /// Returns the path and query of the request for the next page of changes.
-    pub(super) fn next_path(&self, prefix: &str) -> String {
-        page_path(prefix, self.since.as_deref())
-    }
+/// A key's revision and the hash of its value. After a disaster recovery, the same revision may
+/// denote a different value.
+type Version = (u64, u64);
 
+impl KeyMirror {
     /// Applies a page of changes to the mirror, and returns the changes that modified the mirror.
     ///
     /// A page with `reset` starts a new listing of all keys. After the last page of that listing,
     /// the mirrored keys that were not listed are removed and returned as deletions.
     pub(super) fn apply(&mut self, changes: Changes) -> Vec<Change> {
-        let Changes { revision, since, reset, more, keys } = changes;
+        let Changes { revision, reset, more, keys: mut changed, .. } = changes;
         if reset {
             self.unconfirmed = self.keys.keys().cloned().collect();
         }
 
-        let mut changed = Vec::new();
-        for change in keys {
+        changed.retain(|change| {
             self.unconfirmed.remove(&change.key);
-            let current = self.keys.get(&change.key);
-            // Don't report a change that the mirror reflects: the same entry, or the deletion of an
-            // absent key. Compare values as well as revisions, because after a disaster recovery
-            // the same revision may denote a different value.
-            let is_known = current.map_or(change.removed, |current| {
-                current.revision == change.revision && current.value == change.value
-            });
-
             if change.removed {
-                self.keys.remove(&change.key);
-            } else {
-                self.keys.insert(change.key.clone(), change.clone());
+                return self.keys.remove(&change.key).is_some();
             }
-            if !is_known {
-                changed.push(change);
-            }
-        }
+
+            let version = (change.revision, self.keys.hasher().hash_one(&change.value));
+            self.keys.insert(change.key.clone(), version) != Some(version)
+        });
 
         if !more {
             for key in std::mem::take(&mut self.unconfirmed) {
@@ -274,8 +254,6 @@ impl KeyMirror {
                 changed.push(Change { key, revision, value: None, ttl_ms: None, removed: true });
             }
         }
-
-        self.since = Some(since);
         changed
     }
 }
@@ -284,12 +262,13 @@ impl KeyMirror {
 pub(super) fn format_changes<'a>(
     changes: impl Iterator<Item = &'a Change>,
     output: Output,
-) -> Result<String, Failure> {
-    let lines = match output {
-        Output::Json => changes.map(serde_json::to_string).collect::<Result<Vec<_>, _>>()?,
-        Output::Table => align_columns(&changes.map(row).collect::<Vec<_>>()),
-    };
-    Ok(lines.into_iter().map(|line| line + "\n").collect())
+) -> String {
+    if output == Output::Json {
+        return json_lines(changes);
+    }
+
+    let lines = align_columns(&changes.map(row).collect::<Vec<_>>());
+    lines.iter().flat_map(|line| [line, "\n"]).collect()
 }
 
 /// Formats a change as a table row. A value that is not printable text is shown as its length.
@@ -297,7 +276,7 @@ fn row(change: &Change) -> Vec<String> {
     let value = match &change.value {
         None => "(removed)".to_owned(),
         Some(value) => {
-            let bytes = Base64::decode_vec(value).unwrap_or_default();
+            let bytes = BASE64_STANDARD.decode(value).unwrap_or_default();
             let length = bytes.len();
             let text = String::from_utf8(bytes).ok();
             let text = text.filter(|text| !text.trim_end().contains(char::is_control));
@@ -331,7 +310,7 @@ mod tests {
     use std::slice::from_ref;
 
     fn change(key: &str, revision: u64, value: Option<&str>) -> Change {
-        let value = value.map(|value| Base64::encode_string(value.as_bytes()));
+        let value = value.map(|value| BASE64_STANDARD.encode(value.as_bytes()));
         Change { key: key.into(), revision, removed: value.is_none(), value, ttl_ms: None }
     }
 
@@ -342,19 +321,19 @@ mod tests {
     #[test]
     fn listing_merges_concurrent_changes() {
         let put = |key, revision| change(key, revision, Some("x"));
-        let (mut listing, mut keys) = (Listing::default(), Vec::new());
+        let (mut listing, mut text) = (Listing::new(Output::Table, Fields::All), String::new());
         for page in [
             page(1, true, true, &[put("before reset", 1)]),
             page(2, true, true, &[put("b", 2), put("c", 2), put("d", 2), put("d", 3)]),
             page(5, false, false, &[put("a", 4), change("c", 4, None), change("e", 5, None)]),
         ] {
-            assert!(listing.apply(page).is_ok());
+            assert!(listing.add(page).is_ok());
         }
-        let result = listing.for_each_batch(|batch| {
-            keys.extend(batch);
+        let result = listing.write(|part| {
+            text += part;
             Ok(())
         });
-        assert_eq!((result.is_ok(), keys), (true, vec![put("a", 4), put("b", 2), put("d", 3)]));
+        assert_eq!((result.is_ok(), &*text), (true, "a  4  x\nb  2  x\nd  3  x\n"));
     }
 
     #[test]
@@ -375,12 +354,11 @@ mod tests {
             (change("a", 1, Some("x")), change("b", 2, Some("y")), change("c", 3, None));
         let keys = [a.clone(), b.clone(), c];
         assert_eq!(mirror.apply(page(3, true, false, &keys)), [a.clone(), b]);
-        assert_eq!(mirror.next_path("a/"), "/v1/kv?prefix=a%2F&since=a3");
         let d = change("d", 9, Some("z"));
         assert_eq!(mirror.apply(page(9, true, true, from_ref(&a))), []);
         let expected = [d.clone(), change("b", 9, None)];
         assert_eq!(mirror.apply(page(9, false, false, from_ref(&d))), expected);
-        assert_eq!(mirror.keys.values().cloned().collect::<Vec<_>>(), [a, d]);
+        assert_eq!(mirror.apply(page(9, true, false, &[a, d])), []);
     }
 
     #[test]
@@ -397,7 +375,7 @@ mod tests {
         let mut mirror = KeyMirror::default();
         mirror.apply(page(1, true, false, &expiring(9_000_000)));
         assert_eq!(mirror.apply(page(1, true, false, &expiring(7_139_001))), []);
-        let text = format_changes(mirror.keys.values(), Output::Table).ok().expect("text");
+        let text = format_changes(expiring(7_139_001).iter(), Output::Table);
         assert_eq!(text, "a  1  x  (expires in 1h 59m)\n");
     }
 
@@ -409,13 +387,13 @@ mod tests {
             change("two", 13, Some("a\nb")),
             change("ntp", 831, None),
         ];
-        let text = format_changes(keys.iter(), Output::Table).ok().expect("text");
+        let text = format_changes(keys.iter(), Output::Table);
         let long = "x".repeat(60);
         let expected = format!(
             "dns   812  10.0.0.2\nlong  9    {long}\ntwo   13   (3 bytes)\nntp   831  (removed)\n"
         );
         assert_eq!(text, expected);
-        let json = format_changes(keys[3..].iter(), Output::Json).ok().expect("JSON");
+        let json = format_changes(keys[3..].iter(), Output::Json);
         assert_eq!(json, "{\"key\":\"ntp\",\"revision\":831,\"removed\":true}\n");
     }
 }

@@ -1,10 +1,11 @@
 //! `holm kv watch`: long-polls for changes and prints them.
 
-use super::listing::{Changes, KeyMirror, format_changes};
+use super::listing::{Changes, KeyMirror, format_changes, page_path};
+use super::scan::consume_in_background;
 use super::with_courier;
 use crate::client::{ClientRequest, ClientResponse};
 use crate::commands::client::{NOT_HOLM_ERROR, check_status};
-use crate::commands::{ClientArgs, Failure, Output, StdoutWriter, print, print_error};
+use crate::commands::{ClientArgs, Failure, Output, StdoutWriter, print_error, print_text};
 use holm_raft_core::Backoff;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
@@ -40,18 +41,25 @@ async fn follow(
     prefix: &str,
     output: Output,
 ) -> Result<(), Failure> {
-    let mut mirror = KeyMirror::default();
-    let next_request =
-        |mirror: &KeyMirror| with_courier(courier, ClientRequest::get(mirror.next_path(prefix)));
+    let request_after =
+        |since: Option<&str>| with_courier(courier, ClientRequest::get(page_path(prefix, since)));
+    let print_changes = move |mirror: &mut KeyMirror, page| {
+        print_text(&format_changes(mirror.apply(page).iter(), output))
+    };
 
     // A member never holds the first request, which has no cursor.
-    let mut response = client_args.send(&next_request(&mirror)).await?;
+    let mut response = client_args.send(&request_after(None)).await?;
+    let mut mirror = KeyMirror::default();
     loop {
-        let changes: Changes = check_status(response)?.json().ok_or(NOT_HOLM_ERROR)?;
-        // Applying a page also advances the cursor that `next_path` uses.
-        let changed = mirror.apply(changes);
-        print(format_changes(changed.iter(), output)?.as_bytes())?;
-        response = poll_through_outage(client_args, &next_request(&mirror)).await?;
+        let page: Changes = check_status(response)?.json().ok_or(NOT_HOLM_ERROR)?;
+        let request = request_after(Some(&page.since));
+
+        // A failure to print ends the command at once, and a failed poll only after the output.
+        let printing = consume_in_background(mirror, page, print_changes);
+        let polling = async { Ok(poll_through_outage(client_args, &request).await) };
+        let polled;
+        (mirror, polled) = tokio::try_join!(printing, polling)?;
+        response = polled?;
     }
 }
 

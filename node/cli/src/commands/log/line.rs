@@ -5,7 +5,7 @@ use crate::commands::Output;
 use crate::commands::courier::pluralize;
 use crate::commands::kv::export_file::to_line;
 use crate::commands::output::format_age;
-use base64ct::{Base64, Encoding};
+use base64::prelude::{BASE64_STANDARD, Engine};
 use holm_raft_core::Index;
 use holm_runtime::storage::replay::EntrySummary;
 use holm_runtime::store::actions::Action;
@@ -143,7 +143,7 @@ impl<'a> Line<'a> {
         match self.value.map(|value| (value, std::str::from_utf8(value))) {
             Some((_, Ok(value))) => *text += &format!(" = {}", quote(value)),
             Some((value, Err(_))) => {
-                *text += &format!(" = base64 {}", Base64::encode_string(value))
+                *text += &format!(" = base64 {}", BASE64_STANDARD.encode(value))
             }
             None => {}
         }
@@ -191,7 +191,7 @@ impl<'a> Line<'a> {
 }
 
 fn as_base64<S: Serializer>(value: &Option<&[u8]>, serializer: S) -> Result<S::Ok, S::Error> {
-    serializer.serialize_str(&Base64::encode_string(value.unwrap_or_default()))
+    serializer.serialize_str(&BASE64_STANDARD.encode(value.unwrap_or_default()))
 }
 
 fn index_width(last: Index) -> usize {

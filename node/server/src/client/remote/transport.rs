@@ -11,7 +11,7 @@ use crate::web::commands::{
 };
 use crate::web::response::WITNESS_ERROR;
 use axum::http::{Method, StatusCode};
-use base64ct::{Base64, Encoding};
+use base64::prelude::{BASE64_STANDARD, Engine};
 use bytes::Bytes;
 use holm_runtime::Error;
 use holm_runtime::handle::remote::failover::Attempt;
@@ -181,7 +181,7 @@ fn member_types(response: &ClientResponse) -> Option<Types> {
     if response.status != StatusCode::CONFLICT {
         return None;
     }
-    Types::decode(&Base64::decode_vec(&response.json::<MemberTypes>()?.types).ok()?)
+    Types::decode(&BASE64_STANDARD.decode(&response.json::<MemberTypes>()?.types).ok()?)
 }
 
 /// Describes an error, with the methods of `Remote` in place of the command line's flags.

@@ -4,7 +4,7 @@ use crate::http::headers::{CommonHeaders, Header};
 use crate::web::commands::types_digest;
 use crate::web::response::Problem;
 use axum::http::StatusCode;
-use base64ct::{Base64, Encoding};
+use base64::prelude::{BASE64_STANDARD, Engine};
 use holm_runtime::handle::remote::OTHER_STATE_MACHINE;
 use holm_state::types::Types;
 
@@ -16,7 +16,7 @@ pub(super) struct ServedTypes {
 
 impl ServedTypes {
     pub(super) fn new(types: &Types) -> Self {
-        Self { digest: types_digest(types), base64: Base64::encode_string(&types.encode()) }
+        Self { digest: types_digest(types), base64: BASE64_STANDARD.encode(types.encode()) }
     }
 
     /// Fails if the request lists the types that it was encoded for, and these are not among them.

@@ -3,7 +3,7 @@
 
 use axum::http::header::{CONTENT_TYPE, X_CONTENT_TYPE_OPTIONS};
 use axum::response::{IntoResponse, Response};
-use base64ct::{Base64, Encoding};
+use base64::prelude::{BASE64_STANDARD, Engine};
 use holm_picture as picture;
 use orion::hazardous::hash::sha2::sha256::Sha256;
 
@@ -47,7 +47,7 @@ pub(super) fn html() -> String {
 /// Returns the source expression with which a content security policy allows the inline script.
 pub(super) fn inline_script_source() -> String {
     let hash = Sha256::digest(INLINE_SCRIPT.as_bytes()).expect("the script is short");
-    format!("'sha256-{}'", Base64::encode_string(hash.as_ref()))
+    format!("'sha256-{}'", BASE64_STANDARD.encode(hash.as_ref()))
 }
 
 /// Returns the response for the file at `path`, or `None` if there is no such file.

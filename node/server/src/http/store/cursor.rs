@@ -1,6 +1,6 @@
 //! [`SinceCursor`]: the text with which a client continues a listing or a watch of keys.
 
-use base64ct::{Base64UrlUnpadded, Encoding};
+use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine};
 use holm_runtime::store::page::Cursor;
 use std::fmt;
 
@@ -104,7 +104,7 @@ impl fmt::Display for SinceCursor {
 
         match key {
             Some((kind, key)) => {
-                write!(f, "{kind}{}", Base64UrlUnpadded::encode_string(key.as_bytes()))
+                write!(f, "{kind}{}", BASE64_URL_SAFE_NO_PAD.encode(key.as_bytes()))
             }
             None => Ok(()),
         }
@@ -112,7 +112,7 @@ impl fmt::Display for SinceCursor {
 }
 
 fn decode_key(text: &str) -> Option<String> {
-    String::from_utf8(Base64UrlUnpadded::decode_vec(text).ok()?).ok()
+    String::from_utf8(BASE64_URL_SAFE_NO_PAD.decode(text).ok()?).ok()
 }
 
 #[cfg(test)]

@@ -3,7 +3,7 @@
 
 use crate::http::budget::{SMALL_BYTES_MAX, SharedValue};
 use axum::body::{Bytes, HttpBody};
-use base64ct::{Base64, Encoding};
+use base64::prelude::{BASE64_STANDARD, Engine};
 use holm_runtime::store::page::{Page, PageEntry};
 use hyper::body::{Frame, SizeHint};
 use serde::Serialize;
@@ -50,7 +50,7 @@ impl PageBody {
                     parts.push_back(std::mem::replace(&mut json, vec![b'"']).into());
                     parts.push_back(shared.next().expect("one for each large value").base64());
                 }
-                (Some(value), _) => append(&mut json, r#","value":"#, Base64::encode_string(value)),
+                (Some(value), _) => append_value(&mut json, value),
             }
 
             if let Some(ttl_ms) = ttl_ms(key) {
@@ -69,6 +69,16 @@ impl PageBody {
 fn append(json: &mut Vec<u8>, prefix: &str, value: impl Serialize) {
     json.extend(prefix.as_bytes());
     serde_json::to_writer(json, &value).expect("strings and numbers are serializable");
+}
+
+/// Appends the field `value`. Base64 needs no escapes, so it is encoded in place.
+fn append_value(json: &mut Vec<u8>, value: &[u8]) {
+    json.extend(br#","value":""#);
+
+    let start = json.len();
+    json.resize(start + value.len().div_ceil(3) * 4, 0);
+    BASE64_STANDARD.encode_slice(value, &mut json[start..]).expect("the length is exact");
+    json.push(b'"');
 }
 
 impl HttpBody for PageBody {

@@ -14,7 +14,7 @@ use crate::web::access::Grant;
 use crate::web::response::Problem;
 use axum::extract::{Extension, RawQuery, State};
 use axum::response::{IntoResponse, Response};
-use base64ct::{Base64, Encoding};
+use base64::prelude::{BASE64_STANDARD, Engine};
 use bytes::Bytes;
 use holm_runtime::handle::ProposeOptions;
 use holm_runtime::store::remote::Request;
@@ -241,7 +241,7 @@ impl PutJson {
         let value = match (self.text, self.value) {
             (Some(text), None) => text.into_bytes(),
             (None, Some(value)) => {
-                Base64::decode_vec(&value).map_err(|_| "value is not valid padded base64")?
+                BASE64_STANDARD.decode(&value).map_err(|_| "value is not valid padded base64")?
             }
             _ => return Err("expected exactly one of text and value".into()),
         };

@@ -7,7 +7,7 @@ use crate::http::store::cursor::SinceCursor;
 use crate::limits::Limits;
 use crate::routing::{Hosts, Options};
 use crate::web::access::{Grant, Token, TokenEntry, TokenRole, Tokens};
-use base64ct::{Base64UrlUnpadded, Encoding};
+use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine};
 use holm_runtime::PublicKey;
 use holm_runtime::courier::NewOrigin;
 use holm_runtime::store::page::{CHANGES_MAX, Cursor, PAGE_KEYS_MAX};
@@ -323,7 +323,7 @@ async fn cursor_never_names_foreign_key() {
     assert_eq!([names(&first["keys"], "key"), names(&second["keys"], "key")], [["a/1"], ["z/1"]]);
     assert_eq!((&second["reset"], &second["more"]), (&json!(false), &json!(false)));
     // A forged position must not reveal where foreign keys sort.
-    let guess = Base64UrlUnpadded::encode_string(b"secret/5");
+    let guess = BASE64_URL_SAFE_NO_PAD.encode(b"secret/5");
     for kind in ['.', '~'] {
         let since = format!("{}{kind}{guess}", second["since"].as_str().expect("text"));
         assert_eq!(client.page("", &json!({ "since": since })).await["reset"], true, "{kind}");

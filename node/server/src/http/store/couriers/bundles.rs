@@ -15,12 +15,13 @@ use axum::http::StatusCode;
 use axum::http::header::CONTENT_TYPE;
 use axum::response::{IntoResponse, Response};
 use bytes::{Buf, Bytes, BytesMut};
+use holm_raft_core::Index;
 use holm_runtime::courier::{
     CHUNK_BYTES_MAX, Contents, CourierError, History, Manifest, Step, StepReply,
 };
 use holm_runtime::store::remote::{Chunk, Delivery, RemoteReply, Request};
 use holm_runtime::store::{Change, Key, Store, Versioned};
-use holm_runtime::{Error, Node, ProposeOptions};
+use holm_runtime::{Error, Node, ProposeOptions, ReadResult};
 use holm_state::codec;
 use holm_transport::PublicKey;
 use hyper::body::Frame;
@@ -28,12 +29,14 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use std::pin::Pin;
 use std::task::{Context, Poll};
-use std::time::SystemTime;
+use std::time::{Duration, SystemTime};
 use tokio::sync::mpsc;
 
 /// The maximum number of attempts to commit an export's checkpoint. An attempt fails if a
 /// concurrent export for the same courier commits its checkpoint first.
 const EXPORT_ATTEMPTS_MAX: usize = 32;
+/// The longest wait of a chunk for those before it.
+const TURN_WAIT_MAX: Duration = Duration::from_secs(5);
 /// The size of the length that precedes each chunk of an export.
 const LENGTH_BYTES: usize = size_of::<u32>();
 
@@ -183,12 +186,30 @@ pub(in crate::http) async fn import(
     // recent exports, by which a rollback is detected. `epoch` identifies this cluster's own
     // history, and `force` is the `--force` flag of `holm courier import`.
     let epoch = read_epoch(&node).await?;
+    wait_for_earlier_chunks(&node, &delivery).await;
     let command = Step::TakeChecked { epoch, delivery, history, force, now_ms: now_ms() };
     let applied = node.courier(&command, None, ProposeOptions::default()).await;
     match applied.map_err(|error| Problem::from_write_error(&error))?.reply? {
         StepReply::Taken(summary) => Ok(json_response(StatusCode::OK, &summary)),
         other => Err(unexpected_reply(&other)),
     }
+}
+
+/// Waits until it is this chunk's turn, because a client sends several at once. After the time
+/// limit, the state machine refuses the chunk, and the client sends it again.
+async fn wait_for_earlier_chunks(node: &Node<Store>, delivery: &Delivery) {
+    let Delivery { bundle, number, .. } = *delivery;
+    let is_early =
+        move |store: &Store| store.couriers().next_chunk(bundle).is_some_and(|next| next < number);
+
+    let node = node.with_request_timeout(TURN_WAIT_MAX);
+    let turn = async {
+        let mut read = node.read_local(is_early).await;
+        while let Ok(ReadResult { value: true, index, .. }) = read {
+            read = node.read_from(Index(index.0 + 1), is_early).await;
+        }
+    };
+    let _ = tokio::time::timeout(TURN_WAIT_MAX, turn).await;
 }
 
 fn decode_body<T: DeserializeOwned>(body: &[u8]) -> Result<T, Problem> {
