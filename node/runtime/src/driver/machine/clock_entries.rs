@@ -67,7 +67,15 @@ impl ClockEntries {
         let (_, since) = *self.leader_since.get_or_insert((term, now));
         let leader_for_ms = now.saturating_sub(since);
 
-        if cx.is_stopping() || log.is_disk_full() || cx.is_state_blocked() {
+        if cx.is_stopping() || cx.is_state_blocked() {
+            return;
+        }
+
+        // The core hands over only once a write has found no space, and local callers cause none.
+        if log.is_disk_full() {
+            if cx.raft.can_store(cx.me.node) && applied == cx.raft.status_summary().last.index {
+                cx.propose_system(&Command::AdvanceClock);
+            }
             return;
         }
 
