@@ -601,8 +601,8 @@ impl<S: StateMachine> Node<S> {
         self.handle.metrics()
     }
 
-    /// Collects the reports of all members. The call needs no quorum, and waits for a member for
-    /// 2 s, or for three round trips if they take longer. Dropping the future cancels it.
+    /// Collects the reports of all members, without a quorum. It waits 2 s for a member, or three
+    /// round trips if longer, and up to three times that for a silent leader. It is cancel safe.
     pub async fn cluster_report(&self) -> ClusterReport {
         self.handle.cluster_report(None).await
     }

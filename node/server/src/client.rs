@@ -29,7 +29,7 @@ use bytes::Bytes;
 use holm_runtime::handle::remote::failover::{Attempt, WAIT_MAX, server_timeout};
 use holm_runtime::storage::backup::TYPED_VERSION;
 use http_body_util::{BodyExt, Full, Limited};
-use hyper::body::Incoming;
+use hyper::body::{Body, Incoming};
 use hyper_util::client::legacy::connect::capture_connection;
 use local_tokens::{INSTALLED_MEMBERS, LocalToken};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
@@ -369,6 +369,12 @@ enum BodyError {
 }
 
 impl Head {
+    /// Returns the known size of the unread body, up to the most that is buffered.
+    fn announced_bytes(&self) -> usize {
+        let bytes = self.stream.as_ref().map_or(0, |body| body.size_hint().lower());
+        usize::try_from(bytes).unwrap_or(usize::MAX).min(RESPONSE_BYTES_MAX)
+    }
+
     /// Passes the unread body to `on_chunk`, and waits up to `timeout` for each chunk.
     async fn stream_body(
         self,

@@ -5,6 +5,7 @@ mod outcome;
 
 use super::exit::record_write;
 use super::fence::Fence;
+use super::window::{self, Window};
 use super::{CounterAction, Endpoint, Failure, Output, print, table_cell};
 use crate::client::{
     Access, Client, ClientError, ClientRequest, ClientResponse, ErrorBody, Mode, Retry,
@@ -13,6 +14,7 @@ use crate::client::{
 use axum::http::{Method, StatusCode};
 use clap::Args;
 use holm_raft_core::Backoff;
+use holm_runtime::handle::remote::failover::transmission_time;
 use holm_runtime::health::certificate::CertificateStatus;
 use holm_server::client::environment::{DEFAULT_ENDPOINT, read_token};
 use holm_server::http::IDEMPOTENCY_KEY_BYTES_MAX;
@@ -302,7 +304,7 @@ pub(super) struct ClientArgs {
     /// Private key of the client certificate (PEM); must be readable only by its owner
     #[arg(long, global = true, env = "HOLM_CERT_KEY", value_name = "FILE")]
     cert_key: Option<PathBuf>,
-    /// The time by which the default timeout grows because the members are far apart.
+    /// The time by which the default timeout grows, for distant members or a shared link.
     #[arg(skip)]
     timeout_extension: OnceLock<Duration>,
     /// The client, whose connections all requests of the command share.
@@ -388,6 +390,19 @@ impl ClientArgs {
         self.conclude(&retry, result, request.key.as_ref().and(self.write_key.get()))
     }
 
+    /// Makes a request of this size once `window` has space. After the first success, requests
+    /// share the link, so the default timeout allows for a full window.
+    pub(super) async fn send_through<T>(
+        &self,
+        window: &Window,
+        bytes: usize,
+        request: impl Future<Output = Result<T, Failure>>,
+    ) -> Result<T, Failure> {
+        let response = window.send(bytes, request).await?;
+        self.timeout_extension.get_or_init(|| transmission_time(window::BYTES_MAX));
+        Ok(response)
+    }
+
     /// Like [`send`](Self::send), for a write that is idempotent without a key.
     pub(super) async fn send_idempotent(
         &self,
@@ -449,8 +464,10 @@ impl ClientArgs {
 
         let retry = if mode == Mode::WholeState && self.has_default_timeout() {
             within(parse_timeout(WHOLE_STATE_TIMEOUT)?).retrying_for(WHOLE_STATE_RETRY_WINDOW)
+        } else if self.has_default_timeout() {
+            within(self.timeout_for(request)).allowing_slow_response()
         } else {
-            within(self.timeout_for(request))
+            within(self.timeout)
         };
         Ok(retry.starting_at(self.preferred_endpoint.load(Relaxed)))
     }

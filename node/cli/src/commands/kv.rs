@@ -7,6 +7,7 @@ pub(super) mod export_file;
 mod import;
 mod listing;
 mod scan;
+mod spool;
 mod watch;
 
 use super::client::{NOT_HOLM_ERROR, send_request};
@@ -69,9 +70,9 @@ state."#;
 
 const IMPORT_NOTE: &str = "\
 The import checks the whole file first, but is not atomic. If it fails, run it again. It writes up
-to 128 keys per request, or 64 with --keep-existing, and sends as many requests at once as the link
-carries. So keys are not written in the file's order, but the last record of a key wins. It runs in
-constant memory, and may buffer data in TMPDIR.
+to 128 keys per request, or 64 with --keep-existing, on up to 32 connections at once. So keys are
+not written in the file's order. The last record of a key wins, and waits for the earlier ones. The
+import runs in constant memory, and may buffer data in TMPDIR.
 
 Keys that are marked as removed are deleted, and keys that are not in the file stay unchanged. The
 written keys get new revisions, and each TTL counts from the import.

@@ -11,8 +11,9 @@ use tokio::time::Instant;
 
 /// Each request in flight has a connection of its own.
 pub(super) const REQUESTS_MAX: usize = 32;
-/// No request starts while this much is in flight.
-pub(super) const BYTES_MAX: usize = 4 << 20;
+/// No request starts while this much is in flight. If the link then slows down to 256 kbit/s, the
+/// bodies still arrive within a member's default `http_body_timeout_ms`.
+pub(super) const BYTES_MAX: usize = 640 << 10;
 /// The wait in a queue that is allowed even on the shortest link.
 const QUEUE_TIME_MIN: Duration = Duration::from_millis(20);
 /// Half of the time after which a request is repeated at another member.

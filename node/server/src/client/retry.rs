@@ -26,6 +26,7 @@ pub struct Retry<'a> {
     mode: Mode,
     timeout: Duration,
     restarts: u32,
+    allows_slow_response: bool,
     pub(super) failover: Failover<HttpResult>,
 }
 
@@ -53,7 +54,16 @@ impl<'a> Retry<'a> {
             body_bytes: request.body.len(),
         };
         let failover = Failover::new(endpoints.len(), profile, timeout);
-        Self { client, endpoints, request, mode, timeout, restarts: 0, failover }
+        Self {
+            client,
+            endpoints,
+            request,
+            mode,
+            timeout,
+            restarts: 0,
+            allows_slow_response: false,
+            failover,
+        }
     }
 
     /// Starts with the endpoint at `index` instead of the first one.
@@ -65,6 +75,12 @@ impl<'a> Retry<'a> {
     /// See [`Failover::allow_repeats`].
     pub const fn allowing_repeats(mut self) -> Self {
         self.failover.allow_repeats();
+        self
+    }
+
+    /// Gives the body of the response the extra time that it needs on a thin link.
+    pub const fn allowing_slow_response(mut self) -> Self {
+        self.allows_slow_response = true;
         self
     }
 
@@ -117,10 +133,15 @@ impl<'a> Retry<'a> {
         let index = self.endpoint_index();
         let endpoint = &self.endpoints[index];
 
+        let mut deadline = self.failover.deadline();
+        if self.allows_slow_response {
+            deadline += transmission_time(head.announced_bytes());
+        }
+
         let body = head.stream_body(self.failover.stall_timeout(), on_chunk);
         let result = match self.mode {
             Mode::WholeState => body.await,
-            _ => (timeout_at(self.failover.deadline(), body).await)
+            _ => (timeout_at(deadline, body).await)
                 .unwrap_or_else(|_| Err(BodyError::stalled(self.timeout))),
         };
 

@@ -98,9 +98,11 @@ impl<'a> Upload<'a> {
     }
 
     fn post(&self, request: ClientRequest) -> LocalBoxFuture<'a, Response> {
-        let (client_args, window) = (self.client_args, self.window);
-        async move { window.send(request.body.len(), client_args.send(&request)).await }
-            .boxed_local()
+        let Self { client_args, window, .. } = *self;
+        let sending = async move {
+            client_args.send_through(window, request.body.len(), client_args.send(&request)).await
+        };
+        sending.boxed_local()
     }
 
     /// Reads responses in order, until at most `bytes_max` are unconfirmed. Returns the first

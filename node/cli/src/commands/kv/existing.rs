@@ -6,10 +6,8 @@ use crate::commands::client::fetch_json;
 use crate::commands::window::Window;
 use crate::commands::{ClientArgs, Failure};
 use futures_util::future::try_join_all;
+use holm_runtime::store::page::PAGE_BYTES_MAX;
 use std::collections::BTreeSet;
-
-/// The size that a page without values is assumed to have.
-const PAGE_BYTES: usize = 64 << 10;
 
 /// Returns those of the sorted, distinct `keys` that exist.
 ///
@@ -24,8 +22,10 @@ pub(super) async fn find_existing(
     let mut existing = BTreeSet::new();
     let mut groups = Vec::from_iter((!keys.is_empty()).then_some(keys));
     while !groups.is_empty() {
-        let lookups =
-            groups.into_iter().map(|group| window.send(PAGE_BYTES, look_up(client_args, group)));
+        // The size of a page is not known in advance, so each counts as full.
+        let start =
+            |group| client_args.send_through(window, PAGE_BYTES_MAX, look_up(client_args, group));
+        let lookups = groups.into_iter().map(start);
         let findings = try_join_all(lookups).await?;
 
         groups = Vec::new();

@@ -2,7 +2,8 @@
 
 use super::export_file::{header_line, to_lines, trailer_line};
 use super::listing::{Changes, fetch_page};
-use super::scan::{Rounds, Spool, scan};
+use super::scan::{Rounds, scan};
+use super::spool::Spool;
 use crate::commands::output::print_error;
 use crate::commands::{ClientArgs, Consistency, Failure, print_text};
 

@@ -20,6 +20,9 @@ use writer::{Counts, Writer};
 /// The size of a read from the file.
 const BUFFER_BYTES: usize = 64 << 10;
 
+/// The most that is read from the file before earlier batches are written.
+const READ_AHEAD_BYTES_MAX: usize = 4 << 20;
+
 /// What an import does to a key that the cluster has.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Existing {
@@ -143,7 +146,7 @@ impl<F: Future<Output = Result<Counts, Failure>>> Pipeline<F> {
     /// Returns whether enough was read ahead to keep the largest window full.
     fn is_full(&self) -> bool {
         let bytes: usize = self.started.iter().map(|started| started.bytes).sum();
-        self.started.len() >= 2 * window::REQUESTS_MAX || bytes >= 2 * window::BYTES_MAX
+        self.started.len() >= 2 * window::REQUESTS_MAX || bytes >= READ_AHEAD_BYTES_MAX
     }
 
     async fn finish_oldest(&mut self) {

@@ -1,7 +1,8 @@
 //! `holm kv list`, the key mirror of `holm kv watch`, and their output formats.
 
 use super::export_file::json_lines;
-use super::scan::{Rounds, Spool, scan};
+use super::scan::{Rounds, scan};
+use super::spool::Spool;
 use super::with_courier;
 use crate::client::percent_encode;
 use crate::commands::client::{fetch_json, send_request};

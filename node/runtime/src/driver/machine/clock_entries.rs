@@ -71,7 +71,7 @@ impl ClockEntries {
             return;
         }
 
-        // The core hands over only once a write has found no space, and local callers cause none.
+        // The core starts a transfer only once a write finds no space. Local callers cause none.
         if log.is_disk_full() {
             if cx.raft.can_store(cx.me.node) && applied == cx.raft.status_summary().last.index {
                 cx.propose_system(&Command::AdvanceClock);

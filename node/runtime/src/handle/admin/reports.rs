@@ -23,7 +23,7 @@ const REFRESH_TIMEOUT: Duration = Duration::from_millis(100);
 const PEER_TIMEOUT: Duration = Duration::from_secs(2);
 const PEER_ROUND_TRIPS: u32 = 3;
 /// The shortest wait for which a second collection is worthwhile.
-const SECOND_WAIT_MIN: Duration = Duration::from_secs(1);
+const SECOND_WAIT_MIN: Duration = Duration::from_millis(500);
 
 impl Handle {
     /// Implements [`Node::report`](crate::Node::report).

@@ -38,7 +38,7 @@ pub(crate) async fn locate(
 
         // On a long link, the final read needs more than its usual share of the time.
         let read_time = Duration::from_millis(app.node.timeouts().attempt_timeout_ms);
-        let wait = wait_time(time_limit).min(time_limit.saturating_sub(read_time));
+        let wait = wait_time(time_limit).min(time_limit - read_time.min(time_limit / 2));
         tokio::select! {
             biased;
             _ = timeout(wait, wait_for_claim_end(&app.node, &key, token)) => {}

@@ -275,3 +275,16 @@ async fn empty_prefix_needs_all() {
         }
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn early_chunk_waits_for_its_turn() {
+    let (from, to) = (side().await, side().await);
+    send(&from, "PUT", "/v1/kv/out", "value").await;
+    let mut chunks: Vec<_> = (0..).zip(export_chunks(&from).await).collect();
+    assert_eq!(deliver(&to, 0, chunks.remove(0).1).await.status, 200);
+
+    let reversed = chunks.into_iter().rev().map(|(number, chunk)| deliver(&to, number, chunk));
+    let responses = futures_util::future::join_all(reversed).await;
+    assert!(responses.iter().all(|response| response.status == 200));
+    assert_eq!(send(&to, "GET", "/v1/kv/out?of=other", "").await.body, b"value");
+}

@@ -66,7 +66,7 @@ impl<'a> Writer<'a> {
 
         let request = self.client_args.with_write_key(self.encode(&writes_of(&batch)));
         let counts = Counts { written: batch.records.len(), kept: 0 };
-        Either::Right(self.writes.send(request.body.len(), async move {
+        Either::Right(self.client_args.send_through(&self.writes, request.body.len(), async move {
             let response = self.client_args.send_with_own_key(&request).await?;
             self.fence.check(&response)?;
             check_outcome(response)?;
@@ -93,7 +93,9 @@ impl<'a> Writer<'a> {
     async fn create(&self, mut writes: Vec<Write<'_>>) -> Result<usize, Failure> {
         while !writes.is_empty() {
             let request = self.encode(&writes);
-            let conflict = self.writes.send(request.body.len(), self.send_creation(request));
+            let bytes = request.body.len();
+            let conflict =
+                self.client_args.send_through(&self.writes, bytes, self.send_creation(request));
             let Some(Conflict { keys }) = conflict.await? else { break };
 
             // The conflict of a single `PUT` names no key.
