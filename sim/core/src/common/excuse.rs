@@ -61,6 +61,8 @@ excuses! {
         "for as long as the cluster retains the key or the client's session";
     SameChange: "docs/guide/members.md",
         "it also succeeds if someone else has made the same change meanwhile";
+    SecondOutage: "docs/guide/sessions.md",
+        "unless the power fails again just as the first are issued";
     SlowMaintenance: "node/runtime/src/node.rs",
         "Only the wait for a quorum has a timeout.";
     Timeout: "node/runtime/src/handle.rs",

@@ -43,6 +43,8 @@ struct ClusterState {
     failed_disks: BTreeMap<u64, Vec<u64>>,
     /// The highest index that was ever durable on each member.
     durable_max: BTreeMap<u64, u64>,
+    /// The times at which any member went down.
+    down_times: Vec<u64>,
     sent: u64,
     roles: Roles,
     /// The messages in flight, keyed by [`message_key`]. Each has the index of its `Sent` line in
@@ -263,9 +265,15 @@ pub(crate) fn record_down(node: u64, reason: &str) {
     ClusterState::with(|cluster| {
         cluster.states.remove(&node);
         cluster.down_since.insert(node, findings::now());
+        cluster.down_times.push(findings::now());
         cluster.ended.insert(node, cluster.syncs.get(&node).copied().unwrap_or(0));
     });
     trace_event(|| TraceEvent::Down { node, why: reason.to_owned() });
+}
+
+/// Returns whether any member went down within `micros` of the time `middle`.
+pub(crate) fn went_down_around(middle: u64, micros: u64) -> bool {
+    ClusterState::with(|cluster| cluster.down_times.iter().any(|at| at.abs_diff(middle) <= micros))
 }
 
 /// Returns the time for which a member has been down, which is zero while it runs.

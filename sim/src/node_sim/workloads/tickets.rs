@@ -13,9 +13,9 @@ use crate::node_sim::checkers::log_time;
 use crate::node_sim::checkers::system_model::SystemModel;
 use crate::node_sim::context::conditions::is_exact;
 use crate::node_sim::context::disturbances::Disturbances;
-use crate::node_sim::context::findings::{count_event, ensure, has_violation, report};
+use crate::node_sim::context::findings::{count_event, ensure, has_violation, now, report};
 use crate::node_sim::context::state_faults::has_cause;
-use crate::node_sim::context::{RunState, limits};
+use crate::node_sim::context::{RunState, cluster, limits};
 use crate::node_sim::schedule::call::Call;
 use crate::node_sim::world::register::Register;
 use crate::node_sim::world::requests::request;
@@ -29,6 +29,9 @@ use std::time::Duration;
 const NAME: &str = "tickets are consumed once";
 const EXPIRY: &str = "tickets expire on time";
 
+/// The time that a member may need to save the end of an outage.
+const SAVE_MICROS: u64 = 100_000;
+
 /// A TTL that outlasts the run.
 const LONG_TTL: Duration = Duration::from_secs(3_600);
 
@@ -39,6 +42,8 @@ struct Ledger(BTreeMap<u64, IssuedTicket>);
 struct IssuedTicket {
     text: Rc<str>,
     ttl_millis: u64,
+    /// The time of the response.
+    issued_micros: u64,
     /// The members' clocks before the ticket was requested.
     readings: BTreeMap<u64, u64>,
 }
@@ -84,7 +89,8 @@ impl NodeClient {
                         self.trace_response(operation, 1);
 
                         let text = issued.reveal().as_str().into();
-                        let record = IssuedTicket { text, ttl_millis, readings };
+                        let record =
+                            IssuedTicket { text, ttl_millis, issued_micros: now(), readings };
                         Ledger::with(|Ledger(ledger)| {
                             ledger.entry(ticket).or_insert(record);
                         });
@@ -259,7 +265,11 @@ fn check_response(ticket: u64, consumer: u64, payload: Option<&[u8]>) {
     });
     if is_withdrawn {
         let age = Ledger::with(|Ledger(all)| all[&ticket].age_ms());
-        return ensure(payload.is_none() && age >= ttl, EXPIRY, || {
+        let issued_micros = Ledger::with(|Ledger(all)| all[&ticket].issued_micros);
+        let is_excused = || {
+            Excuse::SecondOutage.applies_if(cluster::went_down_around(issued_micros, SAVE_MICROS))
+        };
+        return ensure(payload.is_none() && (age >= ttl || is_excused()), EXPIRY, || {
             format!("ticket {ticket} was withdrawn after at most {age} of {ttl} ms")
         });
     }
