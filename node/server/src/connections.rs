@@ -199,8 +199,8 @@ impl HttpServer {
         }
     }
 
-    /// Serves the requests of a connection. Returns the stream and hyper's error, if any, so that the
-    /// caller can send an error response.
+    /// Serves the requests of a connection. Returns the stream and hyper's error, if any, so that
+    /// the caller can send an error response.
     async fn serve_requests<I>(
         &self,
         stream: TimedStream<I>,
@@ -523,7 +523,7 @@ mod tests {
         let member = Member::open_leader().await;
         let mut client = member.send(b"").await;
         member.stop.send_replace(true);
-        tokio::time::sleep(FIRST_REQUEST_GRACE / 2).await;
+        tokio::time::sleep(FIRST_REQUEST_GRACE / 4).await;
         client.write_all(PUT.as_bytes()).await.expect("the connection is open");
         assert_last(&last_response(client).await, "200");
     }

@@ -104,7 +104,7 @@ impl Verification {
 }
 
 impl<V: Payload, Q: Payload, A: Payload> Couriers<V, Q, A> {
-    /// Returns the number of the chunk that the import of `bundle` needs next, if it is in progress.
+    /// Returns the number of the chunk that the import of `bundle` needs next, if any.
     #[doc(hidden)]
     pub fn next_chunk(&self, bundle: u64) -> Option<u64> {
         let mut imports = self.by_name.values().filter_map(|courier| courier.import.as_ref());

@@ -81,7 +81,7 @@ impl<'a> Upload<'a> {
         Ok(rejection.map_or_else(|| Sent::Accepted(self.status.clone()), Sent::Rejected))
     }
 
-    /// Waits for the requests in flight, so that the exit code can tell whether any has taken effect.
+    /// Waits for the requests in flight, because the exit code depends on their outcome.
     pub(super) async fn finish(self) {
         self.responses.count().await;
     }
