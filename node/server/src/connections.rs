@@ -524,7 +524,7 @@ mod tests {
         let mut client = member.send(b"").await;
         member.stop.send_replace(true);
         tokio::time::sleep(FIRST_REQUEST_GRACE / 4).await;
-        client.write_all(PUT.as_bytes()).await.expect("the connection is open");
+        client.write_all(LIVE.as_bytes()).await.expect("the connection is open");
         assert_last(&last_response(client).await, "200");
     }
 
