@@ -84,6 +84,10 @@ impl<'a> Queue<'a> {
         Ok(places)
     }
 
+    pub(super) const fn has_place(&self) -> bool {
+        self.token.is_some()
+    }
+
     /// Returns the time at which [`keep_place`](Self::keep_place) is due.
     pub(super) const fn renew_at(&self) -> Duration {
         self.renew_at

@@ -26,6 +26,8 @@ const POLL_DIVISOR: u32 = 4;
 const POLL_INTERVAL_MIN: Duration = Duration::from_millis(10);
 /// The time for which a free lock is left to the earlier waiters, which may have been killed.
 const TURN_TIMEOUT: Duration = Duration::from_secs(2);
+/// The longest wait for the place ahead, after which a waiter checks that the queue still moves.
+const PLACE_POLL_PERIOD: Duration = Duration::from_secs(1);
 /// The time after which a waiter's member must confirm again that it reaches a quorum.
 const CONFIRMATION_INTERVAL: Duration = Duration::from_secs(5);
 /// The longest time for which a member that has failed silently delays a waiter.
@@ -56,6 +58,10 @@ pub(super) async fn acquire(args: &LockArgs) -> Result<Lock<'_>, Failure> {
 /// Sleeps until the next read of a waiter for which nothing has changed `since` that time.
 async fn pause(since: Duration) {
     sleep(((now() - since) / POLL_DIVISOR).clamp(POLL_INTERVAL_MIN, POLL_INTERVAL)).await;
+}
+
+fn holder_path(key: &str) -> String {
+    format!("/v1/rendezvous/{}", percent_encode(key))
 }
 
 /// Returns the holder's fencing token in a response of `/v1/rendezvous`.
@@ -182,14 +188,16 @@ impl<'a> Waiter<'a> {
         Ok(lock.map_or_else(Attempt::Unavailable, Attempt::Acquired))
     }
 
-    /// Leaves a free lock to the earlier waiters, for [`TURN_TIMEOUT`] in all.
+    /// Leaves a free lock to the earlier waiters, until none has left for [`TURN_TIMEOUT`].
     async fn wait_for_turn(&mut self) -> Result<Turn, Failure> {
         let LockArgs { name, client_args, .. } = self.args;
         let mut ahead = self.queue.list_ahead().await?;
         let is_confirmed = ahead.is_empty() || self.confirm_member().await?;
 
-        let since = now();
-        while !ahead.is_empty() {
+        let mut since = now();
+        while let Some(previous) = ahead.iter().max_by_key(|place| place.token) {
+            let has_left = is_confirmed && self.wait_for_departure(previous).await;
+
             let request = page_request(name, None);
             let page: Page = decode(read_claims(client_args, &request, Consistency::LOCAL).await?)?;
             match page.claims.into_iter().find(|claim| claim.key == *name) {
@@ -199,15 +207,35 @@ impl<'a> Waiter<'a> {
                 None => {}
             }
 
-            if now() >= since + TURN_TIMEOUT {
-                return Ok(Turn::Own { missed: ahead });
+            self.queue.keep_place().await;
+            if !has_left {
+                pause(since).await;
             }
 
-            self.queue.keep_place().await;
-            pause(since).await;
+            let count = ahead.len();
             ahead = self.queue.list_ahead().await?;
+            if ahead.len() < count && self.has_time() {
+                since = now();
+            } else if now() >= since + TURN_TIMEOUT {
+                break;
+            }
         }
-        Ok(Turn::Own { missed: Vec::new() })
+        Ok(Turn::Own { missed: ahead })
+    }
+
+    /// Waits a moment for an earlier waiter to leave its `place`, and returns whether it has. If
+    /// each waiter followed the lock instead, all of them would list the queue at every turn.
+    async fn wait_for_departure(&self, place: &HeldLock) -> bool {
+        // A newcomer must first learn whether the lock is held.
+        let has_time = self.deadline.is_none_or(|deadline| now() + PLACE_POLL_PERIOD < deadline);
+        if !self.queue.has_place() || !has_time {
+            return false;
+        }
+
+        let path = format!("{}?while_token={}", holder_path(&place.key), place.token);
+        let request = Consistency::LOCAL.name_in(&path);
+        let response = self.args.client_args.long_poll_for(&request, PLACE_POLL_PERIOD).await;
+        response.and_then(holder_token).is_ok_and(|token| token != Some(place.token))
     }
 
     /// Makes a linearizable read, which writes nothing. Later requests go to the member that has
@@ -270,7 +298,7 @@ impl<'a> Waiter<'a> {
             return self.read_token().await;
         }
 
-        let path = format!("{}?while_token={token}", self.holder_path());
+        let path = format!("{}?while_token={token}", holder_path(&self.args.name));
         let request = Consistency::bounded(CONFIRMATION_INTERVAL).read(path);
         let is_confirmed =
             match self.args.client_args.long_poll_for(&request, LONG_POLL_PERIOD).await {
@@ -289,13 +317,9 @@ impl<'a> Waiter<'a> {
         self.read_token().await
     }
 
-    fn holder_path(&self) -> String {
-        format!("/v1/rendezvous/{}", percent_encode(&self.args.name))
-    }
-
     /// Returns the holder's fencing token from a member's local state, which needs no quorum.
     async fn read_token(&self) -> Result<Option<u64>, Failure> {
-        let request = ClientRequest::get(self.holder_path());
+        let request = ClientRequest::get(holder_path(&self.args.name));
         holder_token(read_claims(&self.args.client_args, &request, Consistency::LOCAL).await?)
     }
 

@@ -83,6 +83,25 @@ async fn member_without_long_polls_is_polled_before_it_is_confirmed() {
     assert!(!member.heads().concat().contains("/v1/members"));
 }
 
+#[tokio::test]
+async fn waiter_follows_only_the_place_before_its_own() {
+    const PLACES: &str = r#"{"more":false,"claims":[
+        {"key":"first","member":1,"token":5,"left_ms":1},
+        {"key":"third","member":1,"token":7,"left_ms":1},
+        {"key":"second","member":1,"token":6,"left_ms":1}]}"#;
+    let member = MockServer::start(&[Json(FREE), Json(PLACES), Json(FREE)]).await;
+    let args = parse("", &member.endpoint.to_string());
+
+    let mut waiter = Waiter::new(&args);
+    assert!(waiter.queue.keep_place().await);
+    assert!(matches!(waiter.wait_for_turn().await, Ok(Turn::Own { missed }) if missed.is_empty()));
+
+    let long_polls: Vec<_> =
+        member.heads().into_iter().filter(|head| head.contains("while_token")).collect();
+    let [long_poll] = &long_polls[..] else { panic!("{long_polls:?}") };
+    assert!(long_poll.starts_with("GET /v1/rendezvous/third?while_token=7&"), "{long_poll}");
+}
+
 #[test]
 fn only_refusals_lengthen_the_pause() {
     let args = parse("--timeout 10s", "127.0.0.1:1");
