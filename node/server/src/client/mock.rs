@@ -26,6 +26,8 @@ pub enum Reaction {
     Disconnect,
     /// Closes the connection in the middle of a 200 response's body.
     Truncate,
+    /// Closes the connection after the head of a 200 response that announces this many bytes.
+    Announce(usize),
     /// Never responds.
     Freeze,
 }
@@ -100,6 +102,7 @@ async fn react(stream: TcpStream, heads: Arc<Mutex<Vec<String>>>, script: Vec<Re
         Reaction::SaveFailed => response(503, "", &BODY.replace(r#""e""#, r#""save failed""#)),
         Reaction::Disconnect => String::new(),
         Reaction::Truncate => response(200, "", BODY).trim_end_matches('}').to_owned(),
+        Reaction::Announce(bytes) => format!("HTTP/1.1 200 X\r\ncontent-length: {bytes}\r\n\r\n"),
         Reaction::Freeze => std::future::pending().await,
     };
 

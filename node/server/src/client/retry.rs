@@ -53,6 +53,7 @@ impl<'a> Retry<'a> {
             is_repeatable: request.key.is_some() || !request.is_write(),
             body_bytes: request.body.len(),
         };
+
         let failover = Failover::new(endpoints.len(), profile, timeout);
         Self {
             client,
@@ -133,15 +134,15 @@ impl<'a> Retry<'a> {
         let index = self.endpoint_index();
         let endpoint = &self.endpoints[index];
 
-        let mut deadline = self.failover.deadline();
-        if self.allows_slow_response {
-            deadline += transmission_time(head.announced_bytes());
+        // An interrupted body starts again from its beginning, so each restart needs that time.
+        if self.allows_slow_response && self.restarts <= DOWNLOAD_RESTARTS_MAX {
+            self.failover.extend_timeout(transmission_time(head.announced_bytes()));
         }
 
         let body = head.stream_body(self.failover.stall_timeout(), on_chunk);
         let result = match self.mode {
             Mode::WholeState => body.await,
-            _ => (timeout_at(deadline, body).await)
+            _ => (timeout_at(self.failover.deadline(), body).await)
                 .unwrap_or_else(|_| Err(BodyError::stalled(self.timeout))),
         };
 
@@ -150,10 +151,11 @@ impl<'a> Retry<'a> {
             Err(error @ BodyError::Rejected(_)) => Some(Err(error.at(endpoint))),
             Err(error @ BodyError::Interrupted(_)) => {
                 // A long download may have outlasted the deadline, so its restart needs a new one.
-                if self.mode == Mode::WholeState && self.restarts < DOWNLOAD_RESTARTS_MAX {
-                    self.restarts += 1;
+                self.restarts += 1;
+                if self.mode == Mode::WholeState && self.restarts <= DOWNLOAD_RESTARTS_MAX {
                     self.failover.restart_timeout();
                 }
+
                 let failure = classify(self.request, self.mode, Err(error.at(endpoint)));
                 self.failover.record_failure(index, failure);
                 None

@@ -1,10 +1,11 @@
 //! Tests of the client's retries, against scripted servers.
 
 use super::mock::Reaction::{
-    Disconnect, Freeze, Member, Proxy, RetryAfter, SaveFailed, Truncate, Witness,
+    Announce, Disconnect, Freeze, Member, Proxy, RetryAfter, SaveFailed, Truncate, Witness,
 };
 use super::mock::{BODY, MockServer, closed_endpoint};
 use super::*;
+use holm_runtime::handle::remote::failover::transmission_time;
 
 const HOUR: Duration = Duration::from_secs(3600);
 const SHORT: Duration = Duration::from_secs(1);
@@ -118,6 +119,23 @@ async fn each_endpoint_is_tried_once_after_retry_window() {
     let body = send_whole_state(&[&full, &stalled], HOUR, Duration::ZERO).await;
     assert!(body.contains("save failed"), "{body}");
     assert!(stalled.heads()[0].starts_with("POST /v1/verify HTTP"), "the member's timeout applies");
+}
+
+#[tokio::test]
+async fn interrupted_response_gets_its_time_again_only_a_few_times() {
+    const BYTES: usize = 1 << 20;
+    let mock = MockServer::start(&[Announce(BYTES)]).await;
+    let (client, endpoints, request) =
+        (Client::new(), [mock.endpoint], ClientRequest::get("/v1/kv/a"));
+    let mut retry =
+        Retry::new(&client, &endpoints, &request, Mode::Request, HOUR).allowing_slow_response();
+
+    let first_deadline = retry.failover.deadline();
+    for extensions in [1, 2, 3, 4, 4] {
+        assert!(retry.fetch(|_| Ok(())).await.is_none());
+        let extra = extensions * transmission_time(BYTES);
+        assert_eq!(retry.failover.deadline(), first_deadline + extra);
+    }
 }
 
 #[tokio::test]

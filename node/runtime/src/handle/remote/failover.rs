@@ -248,6 +248,11 @@ impl<E> Failover<E> {
         self.deadline = Instant::now() + self.timeout;
     }
 
+    /// Delays the end of the timeout, also for later attempts.
+    pub fn extend_timeout(&mut self, extra: Duration) {
+        self.deadline += extra.min(WAIT_MAX);
+    }
+
     /// Returns the time at which the timeout expires.
     pub const fn deadline(&self) -> Instant {
         self.deadline
