@@ -62,6 +62,13 @@ impl Window {
         result
     }
 
+    /// Fails the requests that have not started.
+    pub(super) fn close(&self) {
+        self.state.send_modify(|state| {
+            state.failure.get_or_insert_with(|| "the transfer has ended".into());
+        });
+    }
+
     /// Takes space for a request, and returns the bytes that were delivered so far.
     async fn enter(&self, bytes: usize) -> Result<u64, Failure> {
         let _turn = self.turn.lock().await;
@@ -157,5 +164,18 @@ mod tests {
         let results = join_all((0..3).map(|_| window.send(1, request()))).await;
         assert!(results.iter().all(|it| it.as_ref().is_err_and(|it| it.message == "refused")));
         assert_eq!(started.get(), 1);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn closing_spares_only_the_request_in_flight() {
+        let window = Window::default();
+        let request = async || {
+            sleep(Duration::from_secs(1)).await;
+            window.close();
+            Ok(())
+        };
+
+        let results = join_all((0..2).map(|_| window.send(1, request()))).await;
+        assert!(matches!(results[..], [Ok(()), Err(_)]));
     }
 }

@@ -81,8 +81,9 @@ impl<'a> Upload<'a> {
         Ok(rejection.map_or_else(|| Sent::Accepted(self.status.clone()), Sent::Rejected))
     }
 
-    /// Waits for the requests in flight, because the exit code depends on their outcome.
+    /// Sends no further chunk, but waits for those in flight, whose outcome decides the exit code.
     pub(super) async fn finish(self) {
+        self.window.close();
         self.responses.count().await;
     }
 
