@@ -76,7 +76,7 @@ fn append_value(json: &mut Vec<u8>, value: &[u8]) {
     json.extend(br#","value":""#);
 
     let start = json.len();
-    json.resize(start + value.len().div_ceil(3) * 4, 0);
+    json.resize(start + base64::encoded_len(value.len(), true).expect("values are limited"), 0);
     BASE64_STANDARD.encode_slice(value, &mut json[start..]).expect("the length is exact");
     json.push(b'"');
 }

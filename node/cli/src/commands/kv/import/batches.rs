@@ -85,6 +85,6 @@ impl<R: BufRead> Batches<R> {
 
 /// Returns an upper bound on the size of a record in the body of a transaction.
 pub(super) fn encoded_bytes_max(key: &str, put: Option<&Put>, existing: Existing) -> usize {
-    let value_bytes = put.map_or(0, |put| put.value.len().div_ceil(3) * 4);
+    let value_bytes = put.and_then(|put| base64::encoded_len(put.value.len(), true)).unwrap_or(0);
     existing.key_copies() * ESCAPED_BYTES_MAX * key.len() + value_bytes + RECORD_OVERHEAD_BYTES
 }

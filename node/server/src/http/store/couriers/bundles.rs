@@ -31,6 +31,7 @@ use std::pin::Pin;
 use std::task::{Context, Poll};
 use std::time::{Duration, SystemTime};
 use tokio::sync::mpsc;
+use tokio::time::Instant;
 
 /// The maximum number of attempts to commit an export's checkpoint. An attempt fails if a
 /// concurrent export for the same courier commits its checkpoint first.
@@ -202,14 +203,13 @@ async fn wait_for_earlier_chunks(node: &Node<Store>, delivery: &Delivery) {
     let is_early =
         move |store: &Store| store.couriers().next_chunk(bundle).is_some_and(|next| next < number);
 
-    let node = node.with_request_timeout(TURN_WAIT_MAX);
-    let turn = async {
-        let mut read = node.read_local(is_early).await;
-        while let Ok(ReadResult { value: true, index, .. }) = read {
-            read = node.read_from(Index(index.0 + 1), is_early).await;
-        }
-    };
-    let _ = tokio::time::timeout(TURN_WAIT_MAX, turn).await;
+    let deadline = Instant::now() + TURN_WAIT_MAX;
+    let mut read = node.read_local(is_early).await;
+    while let Ok(ReadResult { value: true, index, .. }) = read
+        && let Some(time_left) = deadline.checked_duration_since(Instant::now())
+    {
+        read = node.with_request_timeout(time_left).read_from(Index(index.0 + 1), is_early).await;
+    }
 }
 
 fn decode_body<T: DeserializeOwned>(body: &[u8]) -> Result<T, Problem> {
