@@ -7,7 +7,7 @@ use holm::config::{KeyPair, KeyRing, Listen, Secret, Security, Start, Storage};
 use holm::store::Store;
 use holm::topology::{Island, Member, Topology};
 use holm::{Config, Node, ProposeOptions};
-use holm_bench_member::load::{Client, Load, Workload, key};
+use holm_bench_member::load::{Client, Load, STALENESS_MAX, Workload, key};
 use holm_bench_member::member::{MemberArgs, Retries, report_leader_changes, run_loads};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -138,6 +138,9 @@ impl<S: KeyValue> Client for Task<S> {
                 self.node.propose_batch(puts).await.is_ok()
             }
             Workload::Read => self.node.read(move |state| state.value(&key)).await.is_ok(),
+            Workload::Bounded => {
+                self.node.read_bounded(STALENESS_MAX, move |state| state.value(&key)).await.is_ok()
+            }
         }
     }
 }

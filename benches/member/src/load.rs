@@ -11,6 +11,8 @@ use std::time::{Duration, Instant};
 pub const VALUE_BYTES: usize = 128;
 /// The number of distinct keys that are written in rotation.
 pub const KEYS: u64 = 10_000;
+/// The staleness that [`Workload::Bounded`] allows.
+pub const STALENESS_MAX: Duration = Duration::from_secs(10);
 /// A warm-up takes the measured time divided by this number.
 pub const WARM_UP_DIVISOR: u32 = 4;
 /// The distance between the first keys of two clients, which is prime.
@@ -26,6 +28,8 @@ pub enum Workload {
     Put,
     /// Linearizable reads of a key.
     Read,
+    /// Reads of a key that are at most 10 s stale.
+    Bounded,
     /// Puts of 16 bytes.
     Put16,
     /// Batches of 64 puts of 16 bytes.
@@ -42,7 +46,7 @@ impl Workload {
         match self {
             Self::Batch16 | Self::Batch128 => 64,
             Self::Change128 => 128,
-            Self::Add | Self::Put | Self::Put16 | Self::Read => 1,
+            Self::Add | Self::Put | Self::Put16 | Self::Read | Self::Bounded => 1,
         }
     }
 

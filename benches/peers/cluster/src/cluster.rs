@@ -3,7 +3,7 @@
 
 use crate::load::{Load, LoadResult};
 use crate::outside::{self, etcd_leads, http_status};
-use crate::subject::{Clients, Executables, Start, Subject};
+use crate::subject::{Clients, Executables, Start, Subject, TOKEN};
 use std::fs;
 use std::io::{self, BufRead, BufReader, Write};
 use std::net::TcpListener;
@@ -126,10 +126,21 @@ impl Cluster {
     pub(crate) fn holm(&self, line: &str) -> Command {
         let endpoints: Vec<_> =
             self.clients.iter().map(|port| format!("127.0.0.1:{port}")).collect();
-        let program = self.executables.holm.as_ref().and_then(|path| path.canonicalize().ok());
+        let Executables { holm, release, .. } = &self.executables;
+        let program = if self.subject == Subject::HolmRelease { release } else { holm };
+        let program = program.as_ref().and_then(|path| path.canonicalize().ok());
 
         let mut command = Command::new(program.unwrap_or("holm".into()));
         command.args(line.split(' ')).env("HOLM_ENDPOINT", endpoints.join(","));
+        command.env("HOLM_TOKEN", TOKEN).current_dir(self.directory.path());
+        command
+    }
+
+    /// Like [`holm`](Self::holm), for `etcdctl` and member `id`.
+    pub(crate) fn etcdctl(&self, id: u64, line: &str) -> Command {
+        let mut command = Command::new("etcdctl");
+        command.arg(format!("--endpoints=127.0.0.1:{}", self.port(id)));
+        command.arg("--command-timeout=60s").args(line.split(' '));
         command.current_dir(self.directory.path());
         command
     }

@@ -4,7 +4,7 @@
 
 use crate::cluster::Cluster;
 use crate::load::{Load, Workload, count, nanos};
-use crate::outside::{EtcdConnection, HttpConnection};
+use crate::outside::{EtcdConnection, HttpConnection, encode_http};
 use crate::subject::{Executables, Subject};
 use holm_benches::{csv, median, percentile};
 use std::convert::Infallible;
@@ -109,10 +109,9 @@ pub(crate) fn request(method: &str, path: &str, body: &str) -> Vec<u8> {
 
 /// Encodes an HTTP request with additional header lines and the given body.
 pub(crate) fn request_with(method: &str, path: &str, lines: &str, body: &str) -> Vec<u8> {
-    let length = body.len();
-    let head =
-        format!("{method} {path} HTTP/1.1\r\nHost: b\r\n{lines}Content-Length: {length}\r\n\r\n");
-    [head.as_bytes(), body.as_bytes()].concat()
+    let mut request = Vec::new();
+    encode_http(&mut request, format_args!("{method} {path}"), lines, body.as_bytes());
+    request
 }
 
 /// Returns the value of the first JSON field with this name, as text.

@@ -8,8 +8,8 @@ use std::path::Path;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-/// The time in which new members exchange their settings and routes.
-const SETTLE: Duration = Duration::from_secs(10);
+/// The time in which new members exchange their settings and routes, and become quiet.
+const SETTLE: Duration = Duration::from_secs(80);
 const ROUND: Duration = Duration::from_secs(3);
 const UNITS: [&str; 2] = ["CPU ms per second", "wake-ups per second"];
 const NANOS_PER_MILLI: f64 = 1e6;

@@ -4,6 +4,7 @@
 #![forbid(unsafe_code)]
 
 mod baseline;
+mod bulk;
 mod cluster;
 mod counts;
 mod couriers;

@@ -179,6 +179,7 @@ impl Client for Task {
                 std::hint::black_box(self.machine.value(&key));
                 return confirmed;
             }
+            Workload::Bounded => return false,
         };
         match &self.batcher {
             Some(batcher) => batcher.write(request).await.is_some(),

@@ -11,7 +11,7 @@ use std::io;
 use tokio::net::TcpStream;
 
 pub(crate) use etcd::{Connection as EtcdConnection, leads as etcd_leads};
-pub(crate) use http::{Connection as HttpConnection, status as http_status};
+pub(crate) use http::{Connection as HttpConnection, encode as encode_http, status as http_status};
 
 /// The protocol with which external clients connect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

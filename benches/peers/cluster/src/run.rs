@@ -4,7 +4,7 @@
 use crate::cluster::Cluster;
 use crate::load::{Load, WARM_UP_DIVISOR, Workload};
 use crate::subject::{Executables, Subject};
-use crate::{counts, couriers, data, failover, idle, restart, scale, speed};
+use crate::{bulk, counts, couriers, data, failover, idle, restart, scale, speed};
 use clap::{Args, ValueEnum};
 use std::path::PathBuf;
 use std::time::Duration;
@@ -99,6 +99,8 @@ enum Part {
     Restart,
     /// Listing, watches and transactions
     Data,
+    /// The commands that move many keys; not run by default
+    Bulk,
     /// Growing numbers of keys; not run by default
     Scale,
     /// Export and import of courier bundles of up to 256 MiB; not run by default
@@ -179,6 +181,12 @@ pub(crate) fn run(args: &RunArgs) -> Result<(), String> {
         let measured = selected(&[Subject::HolmHttp, Subject::HolmRelease, Subject::Etcd]);
         let sizes = data::Sizes { keys: args.keys, waiting: args.waiting, idle: args.idle };
         data::run(&measured, &executables, &args.directory, sizes, args.rounds)?;
+    }
+
+    if args.parts.contains(&Part::Bulk) {
+        let measured = selected(&[Subject::HolmHttp, Subject::HolmRelease, Subject::Etcd]);
+        let result = bulk::run(&measured, &executables, &args.directory, args.rounds);
+        result.map_err(|error| error.to_string())?;
     }
 
     if args.parts.contains(&Part::Scale) && !selected(&[Subject::HolmHttp]).is_empty() {

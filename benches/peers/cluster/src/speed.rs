@@ -69,6 +69,7 @@ const fn title(work: Workload) -> &'static str {
         Workload::Batch128 => "puts of 128 bytes in batches of 64",
         Workload::Change128 => "puts of 128 bytes in requests of 128 keys",
         Workload::Read => "linearizable reads",
+        Workload::Bounded => "bounded reads",
     }
 }
 

@@ -8,6 +8,12 @@ use clap::ValueEnum;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+/// The access token of all clients of `holm serve`. It is public, so members listen on loopback.
+pub(crate) const TOKEN: &str =
+    "holm-token-9dc44d21a5ad415f686f0c10e4c4cf53401d829a090922b2502dd575d502a8db";
+const TOKEN_HASH: &str =
+    "holm-hash-b430aa3b076570dee06cd6b06fd1302f1daf6200c17578aedcd66b2b14bddc87";
+
 /// A system under benchmark.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Subject {
@@ -175,6 +181,7 @@ impl Subject {
                     | Self::HolmBatcher
                     | Self::OpenraftBatcher
             ),
+            Workload::Bounded => matches!(self, Self::Holm | Self::HolmFollower | Self::HolmHttp),
             Workload::Put16 | Workload::Batch16 | Workload::Batch128 => {
                 matches!(self, Self::Holm | Self::HolmOther | Self::Openraft | Self::Hashicorp)
             }
@@ -280,7 +287,7 @@ impl Subject {
 fn holm_serve(program: Option<&Path>, start: &Start<'_>, position: usize) -> Command {
     let mut text = format!(
         "cluster = \"bench\"\nnode = {}\ndata_dir = \"data\"\ninsecure = true\n\
-         listen = \"127.0.0.1:{}\"\nhttp = \"127.0.0.1:{}\"\nauth = \"off\"\n",
+         listen = \"127.0.0.1:{}\"\nhttp = \"127.0.0.1:{}\"\n",
         start.id, start.members[position], start.clients[position]
     );
     if start.no_snapshots {
@@ -294,6 +301,8 @@ fn holm_serve(program: Option<&Path>, start: &Start<'_>, position: usize) -> Com
             "[[members]]\nid = {id}\nisland = \"loopback\"\naddress = \"127.0.0.1:{port}\"\n"
         );
     }
+
+    text += &format!("[[tokens]]\nname = \"bench\"\nrole = \"admin\"\nhash = \"{TOKEN_HASH}\"\n");
 
     let file = start.dir.join("holm.toml");
     // If the write fails, holm reports that it cannot read the file.

@@ -16,6 +16,10 @@ use std::path::Path;
 use std::sync::mpsc::{self, Sender};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+/// Older entries are freed, as in any member that takes snapshots. This member sends none, so a
+/// follower must not lag further.
+const ENTRIES_KEPT: usize = 100_000;
+
 /// Bytes to write, and the callback for when they are durable.
 type PendingWrite = (Vec<u8>, IOFlushed<Types>);
 
@@ -121,6 +125,9 @@ impl RaftLogStorage<Types> for FileLog {
             for entry in entries {
                 encode(&entry, &mut bytes)?;
                 log.entries.insert(entry.log_id().index, entry);
+            }
+            while log.entries.len() > ENTRIES_KEPT {
+                log.entries.pop_first();
             }
         }
 

@@ -72,12 +72,20 @@ impl Connection {
 
     /// Writes one byte to each of these keys in a single transaction.
     pub(crate) async fn put_in_transaction(&mut self, keys: &[String]) -> io::Result<()> {
+        self.put_all(keys.iter().map(|key| (&**key, &b"v"[..]))).await
+    }
+
+    /// Writes keys with their values in a single transaction.
+    pub(crate) async fn put_all<'a>(
+        &mut self,
+        puts: impl Iterator<Item = (&'a str, &'a [u8])>,
+    ) -> io::Result<()> {
         let mut message = Vec::new();
-        for key in keys {
+        for (key, value) in puts {
             // In a `PutRequest`, field 1 is the key and field 2 is the value.
             let mut put = Vec::new();
             put_bytes(&mut put, 1, key.as_bytes());
-            put_bytes(&mut put, 2, b"v");
+            put_bytes(&mut put, 2, value);
 
             // Wrap the put in a `RequestOp` (field 2, `request_put`), and add that to the
             // `TxnRequest` (field 2, `success`).

@@ -1,7 +1,9 @@
 //! A minimal client for Holm's HTTP API. It sends each request in one write, and parses only the
 //! status and the length of the response.
 
-use crate::load::{Client, VALUE_BYTES, Workload, key};
+use crate::load::{Client, STALENESS_MAX, VALUE_BYTES, Workload, key};
+use crate::subject::TOKEN;
+use std::fmt::Arguments;
 use std::io::{self, Read, Write as _};
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -55,20 +57,18 @@ impl Connection {
         let request = &mut self.request;
         request.clear();
 
+        let key = key(self.client, number);
         match self.work {
-            Workload::Add => request.extend(
-                b"POST /v1/counters/bench?add=1 HTTP/1.1\r\nHost: b\r\nContent-Length: 0\r\n\r\n",
-            ),
-            Workload::Put => {
-                request.extend(b"PUT /v1/kv/");
-                request.extend(key(self.client, number).as_bytes());
-                request.extend(b" HTTP/1.1\r\nHost: b\r\nContent-Length: 128\r\n\r\n");
-                request.extend([7; VALUE_BYTES]);
+            Workload::Add => {
+                encode(request, format_args!("POST /v1/counters/bench?add=1"), "", b"")
             }
-            Workload::Read => {
-                request.extend(b"GET /v1/kv/");
-                request.extend(key(self.client, number).as_bytes());
-                request.extend(b" HTTP/1.1\r\nHost: b\r\n\r\n");
+            Workload::Put => {
+                encode(request, format_args!("PUT /v1/kv/{key}"), "", &[7; VALUE_BYTES])
+            }
+            Workload::Read => encode(request, format_args!("GET /v1/kv/{key}"), "", b""),
+            Workload::Bounded => {
+                let ms = STALENESS_MAX.as_millis();
+                encode(request, format_args!("GET /v1/kv/{key}?max_staleness_ms={ms}"), "", b"");
             }
             Workload::Put16 | Workload::Batch16 | Workload::Batch128 | Workload::Change128 => {
                 let text = "v".repeat(self.work.value().len());
@@ -100,10 +100,18 @@ impl Client for Connection {
     async fn send_request(&mut self, number: u64) -> bool {
         self.write_request(number);
         // A 404 is the correct response for a key that was never written.
-        self.exchange()
-            .await
-            .is_ok_and(|status| status == OK || status == NOT_FOUND && self.work == Workload::Read)
+        let is_read = matches!(self.work, Workload::Read | Workload::Bounded);
+        self.exchange().await.is_ok_and(|status| status == OK || status == NOT_FOUND && is_read)
     }
+}
+
+/// Appends a request to `buffer`. `target` is the method and the path, and `lines` are further
+/// header lines.
+pub(crate) fn encode(buffer: &mut Vec<u8>, target: Arguments<'_>, lines: &str, body: &[u8]) {
+    let length = body.len();
+    let head = format_args!("{target} HTTP/1.1\r\nHost: b\r\nAuthorization: Bearer {TOKEN}\r\n");
+    write!(buffer, "{head}{lines}Content-Length: {length}\r\n\r\n").expect("a vector grows");
+    buffer.extend(body);
 }
 
 /// Returns the position of [`HEAD_END`], or `None` if the head is still incomplete.
@@ -133,8 +141,7 @@ fn complete_status(response: &[u8]) -> Option<u16> {
 fn get_once(port: u16, path: &str) -> io::Result<String> {
     let mut stream = std::net::TcpStream::connect(("127.0.0.1", port))?;
     stream.set_read_timeout(Some(STATUS_TIMEOUT))?;
-    let request = format!("GET {path} HTTP/1.1\r\nHost: b\r\nConnection: close\r\n\r\n");
-    stream.write_all(request.as_bytes())?;
+    stream.write_all(&crate::data::request_with("GET", path, "Connection: close\r\n", ""))?;
 
     let mut response = String::new();
     stream.read_to_string(&mut response)?;
