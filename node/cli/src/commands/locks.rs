@@ -53,7 +53,7 @@ pub(super) struct HeldLock {
     /// A conflict names the field `holder_token`, except at a member of 0.1.6.
     #[serde(alias = "holder_token")]
     pub(super) token: u64,
-    left_ms: u64,
+    pub(super) left_ms: u64,
     client: Option<IpAddr>,
     held_ms: Option<u64>,
 }

@@ -10,6 +10,7 @@ use crate::commands::{Consistency, Failure};
 use axum::http::{Method, StatusCode};
 use futures_util::future::join_all;
 use holm_runtime::rendezvous::WAITER_MARKER;
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 /// A place lasts for the time waited, multiplied by this number, within the following bounds.
@@ -20,6 +21,11 @@ const PLACE_TTL_MAX: Duration = Duration::from_hours(1);
 const RENEWAL_DIVISOR: u32 = 2;
 /// The pause after a failed renewal.
 const RETRY_INTERVAL: Duration = Duration::from_secs(5);
+/// The time for which a free lock is left to one earlier waiter, which may have been killed.
+const TURN_TIMEOUT: Duration = Duration::from_secs(2);
+/// The extra time for each further one. It exceeds the difference between two waiters' timers.
+const TURN_STAGGER: Duration = Duration::from_secs(1);
+const TURN_TIMEOUT_MAX: Duration = Duration::from_secs(4);
 /// Releasing a place is worth only a short wait, because the next waiter would release it too.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -41,6 +47,21 @@ pub(super) struct Queue<'a> {
 /// 4.5 min, 13.5 min and 40.5 min, and then twice an hour.
 fn place_ttl(lock_ttl: Duration, waited: Duration) -> Duration {
     (waited * PLACE_TTL_FACTOR).clamp(PLACE_TTL_MIN, PLACE_TTL_MAX).max(lock_ttl)
+}
+
+/// Returns the time for which a waiter leaves a free lock to the places ahead. An earlier waiter
+/// gives up sooner, so that the live ones keep their order.
+pub(super) fn turn_timeout(places_ahead: usize) -> Duration {
+    let further = u32::try_from(places_ahead.saturating_sub(1)).unwrap_or(u32::MAX);
+    (TURN_TIMEOUT + TURN_STAGGER * further).min(TURN_TIMEOUT_MAX)
+}
+
+/// Returns whether a live waiter has left between two listings. A place that was about to expire
+/// doesn't count, because a live waiter would have renewed it.
+pub(super) fn has_moved(earlier: &[HeldLock], later: &[HeldLock]) -> bool {
+    let remaining: BTreeSet<_> = later.iter().map(|place| place.token).collect();
+    let was_alive = |place: &HeldLock| Duration::from_millis(place.left_ms) > TURN_TIMEOUT_MAX;
+    earlier.iter().any(|place| was_alive(place) && !remaining.contains(&place.token))
 }
 
 impl<'a> Queue<'a> {
@@ -172,6 +193,23 @@ mod tests {
         assert_eq!(writes_per_hour(Duration::from_secs(20)), [7, 2]);
         assert_eq!(writes_per_hour(Duration::from_mins(10)), [4, 2]);
         assert_eq!(writes_per_hour(Duration::from_hours(24)), [1, 0]);
+    }
+
+    #[test]
+    fn earlier_waiter_gives_up_sooner_and_none_waits_long() {
+        assert_eq!([1, 2, 3, usize::MAX].map(|ahead| turn_timeout(ahead).as_secs()), [2, 3, 4, 4]);
+    }
+
+    #[test]
+    fn expiry_of_a_place_is_no_movement() {
+        let place = |token: u64, left_ms: u64| {
+            let fields = serde_json::json!({ "member": 1, "token": token, "left_ms": left_ms });
+            serde_json::from_value::<HeldLock>(fields).unwrap()
+        };
+
+        let earlier = [place(1, 500), place(2, 10_000)];
+        assert!(!has_moved(&earlier, &earlier[1..]));
+        assert!(has_moved(&earlier, &earlier[..1]));
     }
 
     #[tokio::test]

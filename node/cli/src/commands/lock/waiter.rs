@@ -5,7 +5,7 @@
 //! confirms the member.
 
 use super::holder::{Lock, POLL_INTERVAL, now};
-use super::queue::Queue;
+use super::queue::{Queue, has_moved, turn_timeout};
 use super::{EXIT_NOT_STARTED, LockArgs};
 use crate::client::{ClientRequest, ClientResponse, percent_encode, tls_hint};
 use crate::commands::client::{NOT_HOLM_ERROR, check_status};
@@ -24,8 +24,6 @@ const EXIT_BUSY: u8 = 124;
 /// Short jobs need quick reads, so their interval is the time waited, divided by this number.
 const POLL_DIVISOR: u32 = 4;
 const POLL_INTERVAL_MIN: Duration = Duration::from_millis(10);
-/// The time for which a free lock is left to the earlier waiters, which may have been killed.
-const TURN_TIMEOUT: Duration = Duration::from_secs(2);
 /// The longest wait for the place ahead, after which a waiter checks that the queue still moves.
 const PLACE_POLL_PERIOD: Duration = Duration::from_secs(1);
 /// The time after which a waiter's member must confirm again that it reaches a quorum.
@@ -82,6 +80,9 @@ struct Waiter<'a> {
     claim: ClientRequest,
     deadline: Option<Duration>,
     queue: Queue<'a>,
+    /// The places that were ahead before the release that a confirmed member has just reported.
+    /// They save round trips, of which a waiter on a long link has only a few to take its turn.
+    ahead_at_release: Option<Vec<HeldLock>>,
 }
 
 /// The outcome of an attempt to acquire the lock.
@@ -112,6 +113,7 @@ impl<'a> Waiter<'a> {
             claim: ClientRequest::idempotent(Method::PUT, path, ""),
             deadline: args.wait.map(|wait| now() + wait),
             queue: Queue::new(args),
+            ahead_at_release: None,
         }
     }
 
@@ -142,7 +144,10 @@ impl<'a> Waiter<'a> {
                         let holder = held.describe(&self.args.client_args, name).await;
                         print_error(&format!("waiting for the lock `{name}`, held {holder}"));
                     }
-                    self.wait_for_release(held.token).await;
+
+                    let ahead = self.queue.list_ahead().await.ok();
+                    let is_released = self.wait_for_release(held.token).await;
+                    self.ahead_at_release = ahead.filter(|_| is_released);
                 }
                 Attempt::Unavailable(failure) => {
                     if !self.has_time() || is_first && !self.is_outage(&failure).await {
@@ -188,39 +193,48 @@ impl<'a> Waiter<'a> {
         Ok(lock.map_or_else(Attempt::Unavailable, Attempt::Acquired))
     }
 
-    /// Leaves a free lock to the earlier waiters, until none has left for [`TURN_TIMEOUT`].
+    /// Leaves a free lock to the earlier waiters, until the queue has stood still for too long.
     async fn wait_for_turn(&mut self) -> Result<Turn, Failure> {
-        let LockArgs { name, client_args, .. } = self.args;
-        let mut ahead = self.queue.list_ahead().await?;
-        let is_confirmed = ahead.is_empty() || self.confirm_member().await?;
+        let (mut ahead, is_confirmed) = match self.ahead_at_release.take() {
+            Some(ahead) => (ahead, true),
+            None => {
+                let ahead = self.queue.list_ahead().await?;
+                let is_confirmed = ahead.is_empty() || self.confirm_member().await?;
+                (ahead, is_confirmed)
+            }
+        };
 
         let mut since = now();
         while let Some(previous) = ahead.iter().max_by_key(|place| place.token) {
-            let has_left = is_confirmed && self.wait_for_departure(previous).await;
-
-            let request = page_request(name, None);
-            let page: Page = decode(read_claims(client_args, &request, Consistency::LOCAL).await?)?;
-            match page.claims.into_iter().find(|claim| claim.key == *name) {
-                Some(held) if is_confirmed && self.has_time() => return Ok(Turn::Other(held)),
-                // The holder may be stale, so the claim decides.
-                Some(_) => break,
-                None => {}
-            }
-
-            self.queue.keep_place().await;
-            if !has_left {
+            if !(is_confirmed && self.wait_for_departure(previous).await) {
+                match self.read_holder().await? {
+                    Some(held) if is_confirmed && self.has_time() => return Ok(Turn::Other(held)),
+                    // The holder may be stale, so the claim decides.
+                    Some(_) => break,
+                    None => {}
+                }
+                self.queue.keep_place().await;
                 pause(since).await;
-            }
-
-            let count = ahead.len();
-            ahead = self.queue.list_ahead().await?;
-            if ahead.len() < count && self.has_time() {
-                since = now();
-            } else if now() >= since + TURN_TIMEOUT {
+            } else if ahead.len() == 1 {
                 break;
             }
+
+            let earlier = std::mem::replace(&mut ahead, self.queue.list_ahead().await?);
+            if has_moved(&earlier, &ahead) && self.has_time() {
+                since = now();
+            } else if now() >= since + turn_timeout(ahead.len()) {
+                return Ok(Turn::Own { missed: ahead });
+            }
         }
-        Ok(Turn::Own { missed: ahead })
+        Ok(Turn::Own { missed: Vec::new() })
+    }
+
+    /// Returns the lock's claim from a member's local state.
+    async fn read_holder(&self) -> Result<Option<HeldLock>, Failure> {
+        let LockArgs { name, client_args, .. } = self.args;
+        let request = page_request(name, None);
+        let page: Page = decode(read_claims(client_args, &request, Consistency::LOCAL).await?)?;
+        Ok(page.claims.into_iter().find(|claim| claim.key == *name))
     }
 
     /// Waits a moment for an earlier waiter to leave its `place`, and returns whether it has. If
@@ -253,36 +267,33 @@ impl<'a> Waiter<'a> {
         is_limited || self.read_token().await.is_ok()
     }
 
-    /// Waits until the holder with `token` is gone, or the reads may be stale.
-    async fn wait_for_release(&mut self, token: u64) {
+    /// Waits until the holder with `token` is gone, and returns true. Returns false once the reads
+    /// may be stale, or the wait must end.
+    async fn wait_for_release(&mut self, token: u64) -> bool {
         let since = now();
         let mut poll_until = Duration::ZERO;
         while self.has_time() && interrupt::received().is_none() && self.queue.keep_place().await {
             // The member may hold the request for longer than this waiter has time.
             let until = self.queue.renew_at().min(self.deadline.unwrap_or(Duration::MAX));
-            let is_held = tokio::select! {
-                is_held = self.is_still_held(token, &mut poll_until) => is_held,
-                () = sleep(until.saturating_sub(now())) => true,
-                () = interrupt::wait() => return,
+            let holder = tokio::select! {
+                holder = self.next_token(token, &mut poll_until) => holder,
+                () = sleep(until.saturating_sub(now())) => Ok(Some(token)),
+                () = interrupt::wait() => break,
             };
-            if !is_held {
-                return;
+
+            // The claim that follows is a log entry, which a refused read must not cause in a loop.
+            let Ok(holder) = holder else {
+                sleep(POLL_INTERVAL).await;
+                break;
+            };
+            if holder != Some(token) {
+                return true;
             }
 
             // A member that does not hold the request must not cause a busy loop.
             pause(since).await;
         }
-    }
-
-    /// Returns false once the holder is no longer `token`, or if no member with a quorum responds.
-    async fn is_still_held(&self, token: u64, poll_until: &mut Duration) -> bool {
-        let holder = self.next_token(token, poll_until).await;
-
-        // The claim that follows is a log entry, which a refused read must not cause in a loop.
-        if holder.is_err() {
-            sleep(POLL_INTERVAL).await;
-        }
-        holder.is_ok_and(|holder| holder == Some(token))
+        false
     }
 
     /// Returns the holder's fencing token once it is no longer `token`, or after some seconds.

@@ -68,7 +68,7 @@ async fn waiter_with_long_ttl_leaves_stale_member_without_writing() {
     let mut waiter = Waiter { queue: Queue::new(&before), ..Waiter::new(&args) };
     assert!(waiter.queue.keep_place().await);
 
-    waiter.wait_for_release(OLD_TOKEN).await;
+    assert!(waiter.wait_for_release(OLD_TOKEN).await);
     assert!(waiter.has_time());
     assert_eq!(current.heads().iter().filter(|head| head.starts_with("PUT")).count(), 1);
 }
@@ -79,7 +79,8 @@ async fn member_without_long_polls_is_polled_before_it_is_confirmed() {
     let args = parse("", &member.endpoint.to_string());
 
     let mut poll_until = Duration::ZERO;
-    assert!(Waiter::new(&args).is_still_held(OLD_TOKEN, &mut poll_until).await);
+    let holder = Waiter::new(&args).next_token(OLD_TOKEN, &mut poll_until).await;
+    assert_eq!(holder.ok(), Some(Some(OLD_TOKEN)));
     assert!(!member.heads().concat().contains("/v1/members"));
 }
 
