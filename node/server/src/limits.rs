@@ -59,7 +59,7 @@ impl Default for Limits {
             connections_per_address_max: 768,
             requests_per_second: None,
             header_timeout: Duration::from_secs(10),
-            body_timeout: Duration::from_secs(30),
+            body_timeout: Duration::from_secs(60),
         }
     }
 }
