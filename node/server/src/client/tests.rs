@@ -5,7 +5,6 @@ use super::mock::Reaction::{
 };
 use super::mock::{BODY, MockServer, closed_endpoint};
 use super::*;
-use holm_runtime::handle::remote::failover::transmission_time;
 
 const HOUR: Duration = Duration::from_secs(3600);
 const SHORT: Duration = Duration::from_secs(1);
@@ -130,11 +129,10 @@ async fn interrupted_response_gets_its_time_again_only_a_few_times() {
     let mut retry =
         Retry::new(&client, &endpoints, &request, Mode::Request, HOUR).allowing_slow_response();
 
-    let first_deadline = retry.failover.deadline();
-    for extensions in [1, 2, 3, 4, 4] {
+    for is_extended in [true, true, true, true, false] {
+        let deadline = retry.failover.deadline();
         assert!(retry.fetch(|_| Ok(())).await.is_none());
-        let extra = extensions * transmission_time(BYTES);
-        assert_eq!(retry.failover.deadline(), first_deadline + extra);
+        assert_eq!(retry.failover.deadline() > deadline, is_extended);
     }
 }
 

@@ -248,7 +248,7 @@ impl<E> Failover<E> {
         self.deadline = Instant::now() + self.timeout;
     }
 
-    /// Delays the end of the timeout, also for later attempts.
+    /// Delays the end of the timeout. After a failure, at most one whole timeout remains.
     pub fn extend_timeout(&mut self, extra: Duration) {
         self.deadline += extra.min(WAIT_MAX);
     }
