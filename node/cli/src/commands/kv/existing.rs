@@ -9,11 +9,16 @@ use futures_util::future::try_join_all;
 use holm_runtime::store::page::PAGE_BYTES_MAX;
 use std::collections::BTreeSet;
 
+/// The lookup of one key costs about as many bytes as this many keys of a page.
+const LISTED_KEYS_PER_LOOKUP: usize = 12;
+/// The size that the window assumes for the lookup of one key.
+const KEY_LOOKUP_BYTES: usize = 1 << 10;
+
 /// Returns those of the sorted, distinct `keys` that exist.
 ///
 /// One page of the keys' common prefix usually settles them all. If the prefix has more pages, the
-/// unsettled keys are divided among longer prefixes. So fewer than two requests are made for a key,
-/// however many other keys the cluster has.
+/// unsettled keys are divided among longer prefixes, or looked up singly if they lie far apart. So
+/// fewer than two requests are made for a key, however many other keys the cluster has.
 pub(super) async fn find_existing(
     client_args: &ClientArgs,
     window: &Window,
@@ -23,9 +28,10 @@ pub(super) async fn find_existing(
     let mut groups = Vec::from_iter((!keys.is_empty()).then_some(keys));
     while !groups.is_empty() {
         // The size of a page is not known in advance, so each counts as full.
-        let start =
-            |group| client_args.send_through(window, PAGE_BYTES_MAX, look_up(client_args, group));
-        let lookups = groups.into_iter().map(start);
+        let lookups = groups.into_iter().map(|group| {
+            let bytes = if group.len() == 1 { KEY_LOOKUP_BYTES } else { PAGE_BYTES_MAX };
+            client_args.send_through(window, bytes, look_up(client_args, group))
+        });
         let findings = try_join_all(lookups).await?;
 
         groups = Vec::new();
@@ -58,9 +64,15 @@ async fn look_up<'a>(
     let mut unsettled = Vec::new();
     if page.more && group.len() > 1 {
         let last_listed = page.keys.last().map_or("", |change| &change.key);
-        let rest = &group[group.partition_point(|key| *key <= last_listed)..];
+        let (settled, rest) = group.split_at(group.partition_point(|key| *key <= last_listed));
+
+        // Further pages would probably be as full of unrelated keys as this one.
+        let listed_among = page.keys.iter().filter(|change| *change.key >= *group[0]).count();
+        let is_scattered = listed_among > settled.len() * LISTED_KEYS_PER_LOOKUP;
+
         let next_character = |key: &str| key[name.len()..].chars().next();
-        unsettled.extend(rest.chunk_by(|a, b| next_character(a) == next_character(b)));
+        let share_page = |a: &&str, b: &&str| next_character(a) == next_character(b);
+        unsettled.extend(rest.chunk_by(|a, b| !is_scattered && share_page(a, b)));
     }
 
     let listed = page.keys.into_iter().map(|change| change.key);
