@@ -72,7 +72,8 @@ const IMPORT_NOTE: &str = "\
 The import checks the whole file first, but is not atomic. If it fails, run it again. It writes up
 to 128 keys per request, or 64 with --keep-existing, on up to 32 connections at once. So keys are
 not written in the file's order. The last record of a key wins, and waits for the earlier ones. The
-import runs in constant memory, and may buffer data in TMPDIR.
+import runs in constant memory, and may buffer data in TMPDIR. Without --timeout, each request after
+the first may take about 50 s, because the link may be thin.
 
 Keys that are marked as removed are deleted, and keys that are not in the file stay unchanged. The
 written keys get new revisions, and each TTL counts from the import.
