@@ -11,13 +11,16 @@ use crate::trace::arrivals::{Arrival, Arrivals};
 use crate::trace::{State, TraceEvent};
 use holm_raft_core::probe::Probe;
 use holm_raft_core::{Index, MemberId, Message, Raft, StatusSummary};
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::rc::Rc;
 use std::time::Duration;
 use tokio::sync::Notify;
 
 /// The time after which the trace shows an undelivered message as lost.
 const LOST_AFTER_MICROS: u64 = 1_000_000;
+
+/// The shortest downtime that a member with a fast clock counts as an outage.
+const OUTAGE_MICROS: u64 = 80_000_000;
 
 /// The tasks that wait for a member to enter a new term, by member.
 type TermWaiters = BTreeMap<u64, Rc<Notify>>;
@@ -43,8 +46,9 @@ struct ClusterState {
     failed_disks: BTreeMap<u64, Vec<u64>>,
     /// The highest index that was ever durable on each member.
     durable_max: BTreeMap<u64, u64>,
-    /// The times at which any member went down.
-    down_times: Vec<u64>,
+    /// The members that have returned from an outage, and the times at which they went down again.
+    after_outage: BTreeSet<u64>,
+    down_again_times: Vec<u64>,
     sent: u64,
     roles: Roles,
     /// The messages in flight, keyed by [`message_key`]. Each has the index of its `Sent` line in
@@ -196,7 +200,10 @@ fn record_change(member: MemberId, status: &StatusSummary, state: State) {
     let node = state.node;
     let (before, terms) = ClusterState::with(|cluster| {
         let before = cluster.states.insert(node, state.clone());
-        cluster.down_since.remove(&node);
+        if cluster.down_since.remove(&node).is_some_and(|at| findings::now() - at >= OUTAGE_MICROS)
+        {
+            cluster.after_outage.insert(node);
+        }
 
         // An advance of the durable index counts as a sync. A new term wakes the fault, if any,
         // that waits for one.
@@ -265,15 +272,19 @@ pub(crate) fn record_down(node: u64, reason: &str) {
     ClusterState::with(|cluster| {
         cluster.states.remove(&node);
         cluster.down_since.insert(node, findings::now());
-        cluster.down_times.push(findings::now());
+        if cluster.after_outage.contains(&node) {
+            cluster.down_again_times.push(findings::now());
+        }
         cluster.ended.insert(node, cluster.syncs.get(&node).copied().unwrap_or(0));
     });
     trace_event(|| TraceEvent::Down { node, why: reason.to_owned() });
 }
 
-/// Returns whether any member went down within `micros` of the time `middle`.
-pub(crate) fn went_down_around(middle: u64, micros: u64) -> bool {
-    ClusterState::with(|cluster| cluster.down_times.iter().any(|at| at.abs_diff(middle) <= micros))
+/// Returns whether a member that had an outage went down again within `micros` of `middle`.
+pub(crate) fn went_down_again_around(middle: u64, micros: u64) -> bool {
+    ClusterState::with(|cluster| {
+        cluster.down_again_times.iter().any(|at| at.abs_diff(middle) <= micros)
+    })
 }
 
 /// Returns the time for which a member has been down, which is zero while it runs.

@@ -267,7 +267,8 @@ fn check_response(ticket: u64, consumer: u64, payload: Option<&[u8]>) {
         let age = Ledger::with(|Ledger(all)| all[&ticket].age_ms());
         let issued_micros = Ledger::with(|Ledger(all)| all[&ticket].issued_micros);
         let is_excused = || {
-            Excuse::SecondOutage.applies_if(cluster::went_down_around(issued_micros, SAVE_MICROS))
+            Excuse::SecondOutage
+                .applies_if(cluster::went_down_again_around(issued_micros, SAVE_MICROS))
         };
         return ensure(payload.is_none() && (age >= ttl || is_excused()), EXPIRY, || {
             format!("ticket {ticket} was withdrawn after at most {age} of {ttl} ms")
