@@ -109,11 +109,6 @@ impl<'a> Queue<'a> {
         self.token.is_some()
     }
 
-    /// Returns the time at which [`keep_place`](Self::keep_place) is due.
-    pub(super) const fn renew_at(&self) -> Duration {
-        self.renew_at
-    }
-
     /// Takes or renews this contender's place, if that is due. Returns false if a request failed.
     pub(super) async fn keep_place(&mut self) -> bool {
         let sent_at = now();

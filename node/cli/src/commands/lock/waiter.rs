@@ -273,11 +273,13 @@ impl<'a> Waiter<'a> {
         let since = now();
         let mut poll_until = Duration::ZERO;
         while self.has_time() && interrupt::received().is_none() && self.queue.keep_place().await {
-            // The member may hold the request for longer than this waiter has time.
-            let until = self.queue.renew_at().min(self.deadline.unwrap_or(Duration::MAX));
+            // The member may hold the request for longer than this waiter has time. The place has
+            // time to spare, and a request that was cancelled for its renewal could cost the turn.
+            let sent_at = now();
+            let time_left = self.deadline.map_or(Duration::MAX, |at| at.saturating_sub(sent_at));
             let holder = tokio::select! {
                 holder = self.next_token(token, &mut poll_until) => holder,
-                () = sleep(until.saturating_sub(now())) => Ok(Some(token)),
+                () = sleep(time_left) => Ok(Some(token)),
                 () = interrupt::wait() => break,
             };
 
@@ -291,7 +293,9 @@ impl<'a> Waiter<'a> {
             }
 
             // A member that does not hold the request must not cause a busy loop.
-            pause(since).await;
+            if now() < sent_at + POLL_INTERVAL {
+                pause(since).await;
+            }
         }
         false
     }
