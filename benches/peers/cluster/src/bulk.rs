@@ -1,6 +1,7 @@
 //! Benchmarks the commands that move many keys, as whole processes, beside those of `etcdctl`.
 
 use crate::cluster::Cluster;
+use crate::load::nanos;
 use crate::outside::EtcdConnection;
 use crate::subject::{Executables, Subject};
 use base64::prelude::{BASE64_STANDARD, Engine};
@@ -8,48 +9,67 @@ use holm_benches::{Result, csv, median};
 use std::fs::File;
 use std::io::{BufWriter, Write};
 use std::path::Path;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 /// The name of each data set, its number of keys, and the size of its random values.
 const SIZES: [(&str, usize, usize); 2] = [("small", 200_000, 100), ("large", 3_000, 16 << 10)];
 /// The keys in a transaction that fills etcd, which accepts 128 keys and 1.5 MiB.
 const FILL_BATCH_KEYS: usize = 80;
+/// A cluster is idle if it uses little CPU time in one period.
+const IDLE_PERIOD: Duration = Duration::from_millis(200);
+const IDLE_CPU_MAX: Duration = Duration::from_millis(40);
 
 /// A command of `holm`, and the command of `etcdctl` that does the same.
 struct Step {
     name: &'static str,
     holm: &'static str,
     etcdctl: Option<&'static str>,
-    /// Whether the output has all keys.
-    lists_keys: bool,
+    output: Output,
+}
+
+/// What a step must print.
+enum Output {
+    Summary,
+    Keys,
+    KeysAndValues,
 }
 
 const STEPS: [Step; 6] = [
-    Step { name: "import", holm: "kv import ../keys.jsonl", etcdctl: None, lists_keys: false },
-    Step { name: "list", holm: "kv list k/", etcdctl: Some("get --prefix k/"), lists_keys: true },
+    Step {
+        name: "import",
+        holm: "kv import ../keys.jsonl",
+        etcdctl: None,
+        output: Output::Summary,
+    },
+    Step {
+        name: "list",
+        holm: "kv list k/ --keys-only",
+        etcdctl: Some("get --prefix k/ --keys-only"),
+        output: Output::Keys,
+    },
     Step {
         name: "export",
         holm: "kv export k/",
         etcdctl: Some("get --prefix k/ --write-out json"),
-        lists_keys: true,
+        output: Output::KeysAndValues,
     },
     Step {
         name: "backup",
         holm: "backup saved",
         etcdctl: Some("snapshot save saved"),
-        lists_keys: false,
+        output: Output::Summary,
     },
     Step {
         name: "verify",
         holm: "verify",
         etcdctl: Some("endpoint hashkv --cluster"),
-        lists_keys: false,
+        output: Output::Summary,
     },
     Step {
         name: "delete",
         holm: "kv delete --prefix k/",
         etcdctl: Some("del --prefix k/"),
-        lists_keys: false,
+        output: Output::Summary,
     },
 ];
 
@@ -114,12 +134,17 @@ fn run_steps(subject: Subject, mut cluster: Cluster, keys: &Keys) -> Result<Roun
         let output = tempfile::tempfile_in(cluster.dir(leader))?;
         command.stdout(output.try_clone()?);
 
+        wait_until_idle(&cluster);
         let started_at = Instant::now();
         let result = command.output()?;
         let seconds = started_at.elapsed().as_secs_f64();
 
-        let key_bytes: usize = keys.iter().map(|(key, _)| key.len()).sum();
-        let is_incomplete = step.lists_keys && output.metadata()?.len() < key_bytes as u64;
+        let bytes_min = |(key, value): &(String, Vec<u8>)| match step.output {
+            Output::Summary => 0,
+            Output::Keys => key.len() as u64,
+            Output::KeysAndValues => (key.len() + value.len()) as u64,
+        };
+        let is_incomplete = output.metadata()?.len() < keys.iter().map(bytes_min).sum();
         if !result.status.success() || is_incomplete {
             let error = String::from_utf8_lossy(&result.stderr);
             return Err(format!("{}: {} failed: {error}", subject.name(), step.name).into());
@@ -127,6 +152,17 @@ fn run_steps(subject: Subject, mut cluster: Cluster, keys: &Keys) -> Result<Roun
         Ok(Some(seconds))
     };
     STEPS.iter().map(run_step).collect()
+}
+
+/// Waits for the work that the previous step has left behind, such as a snapshot.
+fn wait_until_idle(cluster: &Cluster) {
+    loop {
+        let before = cluster.cpu();
+        std::thread::sleep(IDLE_PERIOD);
+        if cluster.cpu() - before < nanos(IDLE_CPU_MAX) {
+            return;
+        }
+    }
 }
 
 async fn fill_etcd(port: u16, keys: &Keys) -> std::io::Result<()> {

@@ -11,7 +11,7 @@ use ::openraft::{LogState, OptionalSend, RaftLogReader};
 use std::collections::BTreeMap;
 use std::fmt::Debug;
 use std::io;
-use std::ops::RangeBounds;
+use std::ops::{Bound, RangeBounds};
 use std::path::Path;
 use std::sync::mpsc::{self, Sender};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -153,7 +153,18 @@ impl RaftLogReader<Types> for FileLog {
         &mut self,
         range: RB,
     ) -> Result<Vec<EntryOf<Types>>, io::Error> {
-        Ok(self.log().entries.range(range).map(|(_, entry)| entry.clone()).collect())
+        let log = self.log();
+        let last_freed = log.entries.keys().next().and_then(|first| first.checked_sub(1));
+        let is_after_freed = |freed| match range.start_bound() {
+            Bound::Included(start) => *start > freed,
+            Bound::Excluded(start) => *start >= freed,
+            Bound::Unbounded => true,
+        };
+        if !last_freed.is_none_or(is_after_freed) {
+            return Err(io::Error::other("a follower needs entries that were freed"));
+        }
+
+        Ok(log.entries.range(range).map(|(_, entry)| entry.clone()).collect())
     }
 
     async fn read_vote(&mut self) -> Result<Option<VoteOf<Types>>, io::Error> {
