@@ -50,7 +50,7 @@ fn place_ttl(lock_ttl: Duration, waited: Duration) -> Duration {
 }
 
 /// Returns the time for which a waiter leaves a free lock to the places ahead. An earlier waiter
-/// gives up sooner, so that the live ones keep their order.
+/// times out sooner, so that the live ones keep their order.
 pub(super) fn turn_timeout(places_ahead: usize) -> Duration {
     let further = u32::try_from(places_ahead.saturating_sub(1)).unwrap_or(u32::MAX);
     (TURN_TIMEOUT + TURN_STAGGER * further).min(TURN_TIMEOUT_MAX)
@@ -191,7 +191,7 @@ mod tests {
     }
 
     #[test]
-    fn earlier_waiter_gives_up_sooner_and_none_waits_long() {
+    fn earlier_waiter_times_out_sooner_and_none_waits_long() {
         assert_eq!([1, 2, 3, usize::MAX].map(|ahead| turn_timeout(ahead).as_secs()), [2, 3, 4, 4]);
     }
 
