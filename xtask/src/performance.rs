@@ -5,7 +5,7 @@
 //! file whose case starts with `CASE`, and whose unit is `UNIT` if that is given. A `+` joins
 //! several units. Without a `CASE`, the file is already a table.
 
-use crate::{cargo, cluster, log_peers, output, root, run, run_accepting, target};
+use crate::{cluster, log_peers, output, root, run_accepting, target};
 use std::fs::{self, File};
 use std::process::Command;
 
@@ -13,26 +13,21 @@ type Result<T> = std::result::Result<T, Box<dyn std::error::Error>>;
 
 const SPEED: &str = "--parts speed --rounds 15 --millis 500";
 /// The names of the files of results, each with the arguments that it adds to `SPEED`.
-const SPEED_RUNS: [(&str, &str); 5] = [
+const SPEED_RUNS: [(&str, &str); 4] = [
     (
         "defaults",
         "--embedder-defaults --work put,read --clients 1,64,256 \
          --subjects holm,holm,openraft,hashicorp,floor",
     ),
     (
-        "retries",
-        "--embedder-defaults --work put --clients 1,256 \
-         --subjects holm,holm,holm-session,holm-keyed,holm-non-blocking",
+        "writers",
+        "--embedder-defaults --work put --clients 1,256 --subjects \
+         holm,holm,holm-session,holm-keyed,holm-non-blocking,holm-batcher,openraft-batcher",
     ),
     (
-        "shared",
-        "--embedder-defaults --work put --clients 1,256 \
-         --subjects holm-batcher,holm-batcher,holm,openraft-batcher",
-    ),
-    (
-        "single-thread",
-        "--work put,read,batch16 --clients 256 \
-         --subjects holm,holm,openraft,holm-follower",
+        "bounded",
+        "--embedder-defaults --work bounded --clients 1,256 \
+         --subjects holm,holm-follower,holm-http",
     ),
     (
         "network",
@@ -42,10 +37,10 @@ const SPEED_RUNS: [(&str, &str); 5] = [
 ];
 const CLUSTER_PARTS: [(&str, &str); 6] = [
     ("data", "--idle 0 --keys 200000 --rounds 5 --subjects holm-http,etcd"),
+    ("bulk", "--rounds 3 --subjects holm-http,etcd"),
     ("failover", "--kills 15 --subjects holm,openraft,etcd"),
     ("scale", "--scales 10000,1000000 --seconds 20"),
     ("couriers", ""),
-    ("counts", "--subjects holm-http"),
     ("idle", "--rounds 7 --subjects holm-http,etcd"),
 ];
 const VERSIONS: &str = r#"echo component,version
@@ -136,8 +131,6 @@ fn measure(only: &[String]) -> Result<()> {
     }
 
     if is_selected("log") {
-        run(cargo(&["bench", "-p", "holm-log-benches", "--bench", "wal_append"]))?;
-        keep("wal_append", "log")?;
         log_peers(None, None)?;
         keep("log-peers", "log-peers")?;
         fs::copy("target/bench/log-peers.svg", "docs/log-peers.svg")?;
