@@ -97,7 +97,7 @@ impl<'a> Queue<'a> {
             let token = own.token;
             self.token = Some(token);
             places.retain(|place| place.token < token);
-        } else if self.token.is_some() {
+        } else if self.token.take().is_some() {
             // The place has expired, or another waiter has released it after a missed turn.
             self.renew_at = Duration::ZERO;
         }
@@ -105,8 +105,9 @@ impl<'a> Queue<'a> {
         Ok(places)
     }
 
-    pub(super) const fn has_place(&self) -> bool {
-        self.token.is_some()
+    /// Returns the fencing token of this contender's place, if it has one.
+    pub(super) const fn token(&self) -> Option<u64> {
+        self.token
     }
 
     /// Takes or renews this contender's place, if that is due. Returns false if a request failed.
@@ -166,9 +167,18 @@ fn request(method: Method, key: &str, query: &str) -> ClientRequest {
 mod tests {
     use super::*;
     use crate::client::mock::MockServer;
-    use crate::client::mock::Reaction::Json;
+    use crate::client::mock::Reaction::{Json, Member};
     use crate::commands::{Cli, Command};
     use clap::Parser;
+
+    const GRANTED: &str = r#"{"member":1,"token":7,"left_ms":1}"#;
+    const NO_PLACES: &str = r#"{"claims":[],"more":false}"#;
+
+    fn parse(mock: &MockServer) -> LockArgs {
+        let line = format!("holm lock a --ttl 1h --endpoint {} -- true", mock.endpoint);
+        let Command::Lock(args) = Cli::parse_from(line.split(' ')).command else { panic!() };
+        args
+    }
 
     /// Counts the writes of a waiter in each of its first two hours.
     fn writes_per_hour(lock_ttl: Duration) -> [u32; 2] {
@@ -208,12 +218,24 @@ mod tests {
     }
 
     #[tokio::test]
+    async fn refused_place_is_not_requested_after_each_listing() {
+        let (granted, empty) = (Json(GRANTED), Json(NO_PLACES));
+        let mock = MockServer::start(&[granted, empty, Member(409), empty]).await;
+        let args = parse(&mock);
+        let mut queue = Queue::new(&args);
+
+        assert!(queue.keep_place().await && queue.list_ahead().await.is_ok());
+        assert!(!queue.keep_place().await);
+
+        let retry_at = queue.renew_at;
+        assert!(queue.list_ahead().await.is_ok());
+        assert_eq!(queue.renew_at, retry_at);
+    }
+
+    #[tokio::test]
     async fn place_is_taken_again_only_once_it_is_gone() {
-        let granted = Json(r#"{"member":1,"token":7,"left_ms":1}"#);
-        let mock =
-            MockServer::start(&[granted, Json(r#"{"claims":[],"more":false}"#), granted]).await;
-        let line = format!("holm lock a --ttl 1h --endpoint {} -- true", mock.endpoint);
-        let Command::Lock(args) = Cli::parse_from(line.split(' ')).command else { panic!() };
+        let mock = MockServer::start(&[GRANTED, NO_PLACES, GRANTED].map(Json)).await;
+        let args = parse(&mock);
         let mut queue = Queue::new(&args);
 
         assert!(queue.keep_place().await && queue.keep_place().await);

@@ -146,8 +146,12 @@ impl<'a> Waiter<'a> {
                     }
 
                     let ahead = self.queue.list_ahead().await.ok();
+                    let place = self.queue.token();
                     let is_released = self.wait_for_release(held.token).await;
-                    self.ahead_at_release = ahead.filter(|_| is_released);
+
+                    // A waiter that has queued again has other places ahead.
+                    let has_same_place = place.is_some() && self.queue.token() == place;
+                    self.ahead_at_release = ahead.filter(|_| is_released && has_same_place);
                 }
                 Attempt::Unavailable(failure) => {
                     if !self.has_time() || is_first && !self.is_outage(&failure).await {
@@ -242,7 +246,7 @@ impl<'a> Waiter<'a> {
     async fn wait_for_departure(&self, place: &HeldLock) -> bool {
         // A newcomer must first learn whether the lock is held.
         let has_time = self.deadline.is_none_or(|deadline| now() + PLACE_POLL_PERIOD < deadline);
-        if !self.queue.has_place() || !has_time {
+        if self.queue.token().is_none() || !has_time {
             return false;
         }
 

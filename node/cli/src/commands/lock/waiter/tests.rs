@@ -86,15 +86,16 @@ async fn member_without_long_polls_is_polled_before_it_is_confirmed() {
 
 #[tokio::test]
 async fn waiter_follows_only_the_place_before_its_own() {
-    const PLACES: &str = r#"{"more":false,"claims":[
+    const PLACES: &str = r#"[
         {"key":"first","member":1,"token":5,"left_ms":1},
         {"key":"third","member":1,"token":7,"left_ms":1},
-        {"key":"second","member":1,"token":6,"left_ms":1}]}"#;
-    let member = MockServer::start(&[Json(FREE), Json(PLACES), Json(FREE)]).await;
+        {"key":"second","member":1,"token":6,"left_ms":1}]"#;
+    let member = MockServer::start(&[Json(FREE)]).await;
     let args = parse("", &member.endpoint.to_string());
 
     let mut waiter = Waiter::new(&args);
     assert!(waiter.queue.keep_place().await);
+    waiter.ahead_at_release = Some(serde_json::from_str(PLACES).unwrap());
     assert!(matches!(waiter.wait_for_turn().await, Ok(Turn::Own { missed }) if missed.is_empty()));
 
     let long_polls: Vec<_> =
