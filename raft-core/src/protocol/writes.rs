@@ -26,7 +26,8 @@ const WAITING_MESSAGES_MAX: usize = 64;
 const RETRY_TICKS: u64 = 3;
 /// The interval grows to about this part of the time for which the disk has been full.
 const RETRY_AGE_DIVISOR: u64 = 8;
-const RETRY_TICKS_MAX: u64 = 32 * RETRY_TICKS;
+/// A recovery can take two intervals, because a driver may use the first retry to create a file.
+const RETRY_TICKS_MAX: u64 = 16 * RETRY_TICKS;
 /// A leader transfers leadership once its disk has been full for this many ticks, which allows for
 /// one failed retry.
 pub(crate) const FULL_DISK_TRANSFER_TICKS: u64 = RETRY_TICKS + 1;
