@@ -27,7 +27,7 @@ pub(super) async fn find_existing(
     let mut existing = BTreeSet::new();
     let mut groups = Vec::from_iter((!keys.is_empty()).then_some(keys));
     while !groups.is_empty() {
-        // The size of a page is not known in advance, so each counts as full.
+        // The size of a page is not known in advance, so one with a prefix counts as full.
         let lookups = groups.into_iter().map(|group| {
             let bytes = if group.len() == 1 { KEY_LOOKUP_BYTES } else { PAGE_BYTES_MAX };
             client_args.send_through(window, bytes, look_up(client_args, group))

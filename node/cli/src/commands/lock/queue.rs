@@ -38,6 +38,8 @@ pub(super) struct Queue<'a> {
     id: String,
     /// The fencing token of this contender's place, once it has one.
     token: Option<u64>,
+    /// An earlier listing of the places ahead, with the token that this contender's place had.
+    remembered: Option<(u64, Vec<HeldLock>)>,
     arrived_at: Duration,
     renew_at: Duration,
 }
@@ -71,6 +73,7 @@ impl<'a> Queue<'a> {
             prefix: format!("{}{WAITER_MARKER}", args.name),
             id: random_key(),
             token: None,
+            remembered: None,
             arrived_at: now(),
             renew_at: Duration::ZERO,
         }
@@ -105,9 +108,20 @@ impl<'a> Queue<'a> {
         Ok(places)
     }
 
-    /// Returns the fencing token of this contender's place, if it has one.
-    pub(super) const fn token(&self) -> Option<u64> {
-        self.token
+    /// Keeps a listing of the places ahead, or forgets it. One from before the lock's release saves
+    /// round trips, of which a waiter on a long link has only a few to take its turn.
+    pub(super) fn remember(&mut self, ahead: Option<Vec<HeldLock>>) {
+        self.remembered = self.token.zip(ahead);
+    }
+
+    /// Returns that listing once, unless this contender has since queued again, behind others.
+    pub(super) fn take_remembered(&mut self) -> Option<Vec<HeldLock>> {
+        let (token, ahead) = self.remembered.take()?;
+        (self.token == Some(token)).then_some(ahead)
+    }
+
+    pub(super) const fn has_place(&self) -> bool {
+        self.token.is_some()
     }
 
     /// Takes or renews this contender's place, if that is due. Returns false if a request failed.

@@ -80,9 +80,6 @@ struct Waiter<'a> {
     claim: ClientRequest,
     deadline: Option<Duration>,
     queue: Queue<'a>,
-    /// The places that were ahead before the release that a confirmed member has just reported.
-    /// They save round trips, of which a waiter on a long link has only a few to take its turn.
-    ahead_at_release: Option<Vec<HeldLock>>,
 }
 
 /// The outcome of an attempt to acquire the lock.
@@ -113,7 +110,6 @@ impl<'a> Waiter<'a> {
             claim: ClientRequest::idempotent(Method::PUT, path, ""),
             deadline: args.wait.map(|wait| now() + wait),
             queue: Queue::new(args),
-            ahead_at_release: None,
         }
     }
 
@@ -145,13 +141,12 @@ impl<'a> Waiter<'a> {
                         print_error(&format!("waiting for the lock `{name}`, held {holder}"));
                     }
 
+                    // Only a release that a confirmed member reports can replace the next listing.
                     let ahead = self.queue.list_ahead().await.ok();
-                    let place = self.queue.token();
-                    let is_released = self.wait_for_release(held.token).await;
-
-                    // A waiter that has queued again has other places ahead.
-                    let has_same_place = place.is_some() && self.queue.token() == place;
-                    self.ahead_at_release = ahead.filter(|_| is_released && has_same_place);
+                    self.queue.remember(ahead);
+                    if !self.wait_for_release(held.token).await {
+                        self.queue.remember(None);
+                    }
                 }
                 Attempt::Unavailable(failure) => {
                     if !self.has_time() || is_first && !self.is_outage(&failure).await {
@@ -199,7 +194,7 @@ impl<'a> Waiter<'a> {
 
     /// Leaves a free lock to the earlier waiters, until the queue has stood still for too long.
     async fn wait_for_turn(&mut self) -> Result<Turn, Failure> {
-        let (mut ahead, is_confirmed) = match self.ahead_at_release.take() {
+        let (mut ahead, is_confirmed) = match self.queue.take_remembered() {
             Some(ahead) => (ahead, true),
             None => {
                 let ahead = self.queue.list_ahead().await?;
@@ -209,6 +204,7 @@ impl<'a> Waiter<'a> {
         };
 
         let mut since = now();
+        let mut is_moving_late = false;
         while let Some(previous) = ahead.iter().max_by_key(|place| place.token) {
             if !(is_confirmed && self.wait_for_departure(previous).await) {
                 match self.read_holder().await? {
@@ -224,10 +220,16 @@ impl<'a> Waiter<'a> {
             }
 
             let earlier = std::mem::replace(&mut ahead, self.queue.list_ahead().await?);
-            if has_moved(&earlier, &ahead) && self.has_time() {
+            let has_moved = has_moved(&earlier, &ahead);
+            if has_moved && self.has_time() {
                 since = now();
-            } else if now() >= since + turn_timeout(ahead.len()) {
-                return Ok(Turn::Own { missed: ahead });
+                continue;
+            }
+
+            // After `--wait`, the timer runs on although the queue moves. Nobody has missed a turn.
+            is_moving_late |= has_moved;
+            if now() >= since + turn_timeout(ahead.len()) {
+                return Ok(Turn::Own { missed: if is_moving_late { Vec::new() } else { ahead } });
             }
         }
         Ok(Turn::Own { missed: Vec::new() })
@@ -245,8 +247,8 @@ impl<'a> Waiter<'a> {
     /// each waiter followed the lock instead, all of them would list the queue at every turn.
     async fn wait_for_departure(&self, place: &HeldLock) -> bool {
         // A newcomer must first learn whether the lock is held.
-        let has_time = self.deadline.is_none_or(|deadline| now() + PLACE_POLL_PERIOD < deadline);
-        if self.queue.token().is_none() || !has_time {
+        let is_too_long = self.deadline.is_some_and(|at| at <= now() + PLACE_POLL_PERIOD);
+        if !self.queue.has_place() || is_too_long {
             return false;
         }
 

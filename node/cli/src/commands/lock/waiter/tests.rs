@@ -95,13 +95,27 @@ async fn waiter_follows_only_the_place_before_its_own() {
 
     let mut waiter = Waiter::new(&args);
     assert!(waiter.queue.keep_place().await);
-    waiter.ahead_at_release = Some(serde_json::from_str(PLACES).unwrap());
+    waiter.queue.remember(Some(serde_json::from_str(PLACES).unwrap()));
     assert!(matches!(waiter.wait_for_turn().await, Ok(Turn::Own { missed }) if missed.is_empty()));
 
     let long_polls: Vec<_> =
         member.heads().into_iter().filter(|head| head.contains("while_token")).collect();
     let [long_poll] = &long_polls[..] else { panic!("{long_polls:?}") };
     assert!(long_poll.starts_with("GET /v1/rendezvous/third?while_token=7&"), "{long_poll}");
+}
+
+#[tokio::test]
+async fn waiter_out_of_time_releases_no_place_of_a_moving_queue() {
+    const TWO: &str = r#"{"more":false,"claims":[
+        {"key":"first","member":1,"token":5,"left_ms":60000},
+        {"key":"second","member":1,"token":6,"left_ms":60000}]}"#;
+    const ONE: &str = r#"{"more":false,"claims":[
+        {"key":"second","member":1,"token":6,"left_ms":60000}]}"#;
+    let member = MockServer::start(&[Json(TWO), Json(ONE)]).await;
+    let args = parse("--wait 0", &member.endpoint.to_string());
+
+    let turn = Waiter::new(&args).wait_for_turn().await;
+    assert!(matches!(turn, Ok(Turn::Own { missed }) if missed.is_empty()));
 }
 
 #[test]
