@@ -17,6 +17,8 @@ const SIZES: [(&str, usize, usize); 2] = [("small", 200_000, 100), ("large", 3_0
 const FILL_BATCH_KEYS: usize = 80;
 /// A cluster is idle if it uses little CPU time in one period.
 const IDLE_PERIOD: Duration = Duration::from_millis(200);
+/// Two minutes.
+const IDLE_PERIODS_MAX: u32 = 600;
 const IDLE_CPU_MAX: Duration = Duration::from_millis(40);
 
 /// A command of `holm`, and the command of `etcdctl` that does the same.
@@ -156,13 +158,14 @@ fn run_steps(subject: Subject, mut cluster: Cluster, keys: &Keys) -> Result<Roun
 
 /// Waits for the work that the previous step has left behind, such as a snapshot.
 fn wait_until_idle(cluster: &Cluster) {
-    loop {
+    for _ in 0..IDLE_PERIODS_MAX {
         let before = cluster.cpu();
         std::thread::sleep(IDLE_PERIOD);
         if cluster.cpu() - before < nanos(IDLE_CPU_MAX) {
             return;
         }
     }
+    panic!("the cluster does not become idle");
 }
 
 async fn fill_etcd(port: u16, keys: &Keys) -> std::io::Result<()> {
