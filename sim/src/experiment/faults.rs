@@ -10,7 +10,7 @@ use crate::common::violation::Violation;
 use crate::protocol::Protocol;
 use crate::protocol::black_box::{Cluster, split_off_repetitions};
 use crate::trace::TraceEvent;
-use holm_sim_core::core_sim::schedule::{Action, Class, Step};
+use holm_sim_core::core_sim::schedule::{Action, Step};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
@@ -140,7 +140,7 @@ impl<'a> Faults<'a> {
             let step = Step { is_optional: true, ..action.clone().into() };
 
             // At random times, a crash may hit a member that is paused or down, and prolongs that.
-            if action.class() == Class::Process {
+            if matches!(action, Action::Kill { .. } | Action::PowerCut { .. }) {
                 cluster.begin_regardless(&step)?;
                 begun += 1;
             } else {

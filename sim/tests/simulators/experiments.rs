@@ -248,12 +248,13 @@ fn tables_meet_the_obstacles_of_lines() {
             [{ kind = "cut", target = "a", from = "c", at = "0.5s" }],
             [{ kind = "cut", target = ["a", "b", "c"], at = "0.5s" }],
             [{ kind = "kill", target = 1, at = "0s" }, { kind = "kill", target = 1, at = "0.9s" }],
+            [{ kind = "kill", target = 1, at = "0s" }, { kind = "pause", target = 1, at = "0.9s" }],
         ]"#;
     let report = run(text, 1);
 
     let skipped: Vec<_> = report.summary("skipped faults").map(|row| row.mean).collect();
     let failovers: Vec<_> = report.summary("failover").map(|row| row.count).collect();
-    assert_eq!((skipped, failovers), (vec![0.0, 1.0, 1.0, 0.0], vec![1, 2]));
+    assert_eq!((skipped, failovers), (vec![0.0, 1.0, 1.0, 0.0, 1.0], vec![1, 2, 1]));
 }
 
 /// Returns the plots in the report's page whose title ends with `title`.
