@@ -1,12 +1,13 @@
 //! The credentials scenario, which ends some runs. It checks the promises about sessions and
 //! tickets that take minutes or hours to show: first with one member [`cut_off`], and then across
-//! an [`outage`] of the whole cluster.
+//! an [`outage`] of the whole cluster. Last, a member must [`restart`] just after a revocation.
 //!
 //! Time passes in jumps of all machines' clocks, as if all machines were suspended together.
 
 mod cut_off;
 mod outage;
 mod process;
+mod restart;
 
 use crate::common::excuse::Excuse;
 use crate::node_sim::context::disturbances::{Disturbances, SAMPLE_INTERVAL};
@@ -29,6 +30,9 @@ pub(crate) async fn check(nemesis: &Nemesis) {
     cut_off::check(nemesis).await;
     if !has_violation() {
         outage::check(nemesis).await;
+    }
+    if !has_violation() {
+        restart::check(nemesis).await;
     }
     nemesis.check_liveness().await;
     nemesis.wait_for_redundancy().await;

@@ -30,7 +30,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 pub(crate) const VALID_ACCEPTED: &str = "valid sessions are accepted";
-const MONOTONIC: &str = "revocation is monotonic";
+pub(crate) const MONOTONIC: &str = "revocation is monotonic";
 const REVOKED_REFUSED: &str = "revoked tokens are rejected";
 
 /// The number of revoked tokens per client that are kept and presented again.
