@@ -37,6 +37,7 @@ jobs:
       - run: rustup toolchain install ${{ env.RUSTUP_TOOLCHAIN }} --profile default
       - run: cargo xtask dist ${{ matrix.binaries }}
       - run: target/dist/holm-${{ matrix.native }} demo
+      - run: target/dist/holm-sim-${{ matrix.native }} check --seeds 0..20 -- python3 sim/examples/raft.py
       - uses: actions/upload-artifact@v4
         with:
           name: ${{ matrix.os }}

@@ -6,7 +6,11 @@ use clap::ValueEnum;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-/// A binary of a release. The architectures have the names that container images use.
+/// The programs of a release. Each has a package of its name.
+pub(super) const SERVER: &str = "holm";
+const SIMULATOR: &str = "holm-sim";
+
+/// A platform of a release. The architectures have the names that container images use.
 #[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(super) enum Binary {
     LinuxAmd64,
@@ -42,17 +46,17 @@ impl Binary {
         }
     }
 
-    fn file_name(self) -> String {
+    fn file_name(self, program: &str) -> String {
         let value = self.to_possible_value().expect("no variant is skipped");
-        format!("holm-{}", value.get_name())
+        format!("{program}-{}", value.get_name())
     }
 
-    /// Builds the stripped binary, and returns its path in cargo's directory.
-    pub(super) fn build(self) -> Result<PathBuf, String> {
+    /// Builds the stripped binary of a program, and returns its path in cargo's directory.
+    pub(super) fn build(self, program: &str) -> Result<PathBuf, String> {
         let mut build = cross::cargo_for(Action::Build, self.triple())?;
-        build.args(["--profile", "dist", "--package", "holm", "--bin", "holm"]);
+        build.args(["--profile", "dist", "--package", program, "--bin", program]);
         run(build)?;
-        Ok(cross::directory().join(self.triple()).join("dist/holm"))
+        Ok(cross::directory().join(self.triple()).join("dist").join(program))
     }
 }
 
@@ -67,10 +71,13 @@ pub(super) fn dist(binaries: &[Binary]) -> Result<(), String> {
     std::fs::create_dir_all(&directory).map_err(failed)?;
 
     for binary in binaries {
-        let name = binary.file_name();
-        std::fs::copy(binary.build()?, directory.join(&name)).map_err(failed)?;
-        write_checksum(&directory, &name)?;
-        println!("{}", directory.join(name).display());
+        // One build of both would give the server the simulator's features.
+        for program in [SERVER, SIMULATOR] {
+            let name = binary.file_name(program);
+            std::fs::copy(binary.build(program)?, directory.join(&name)).map_err(failed)?;
+            write_checksum(&directory, &name)?;
+            println!("{}", directory.join(name).display());
+        }
     }
 
     if output("dpkg-deb", &["--version"]).is_err() {
@@ -85,7 +92,7 @@ fn write_packages(binaries: &[Binary], directory: &Path) -> Result<(), String> {
     let native = native_binary(binaries, directory)?;
     for binary in binaries {
         let Some(architecture) = binary.debian_architecture() else { continue };
-        let name = binary.file_name();
+        let name = binary.file_name(SERVER);
         let package = format!("{name}.deb");
 
         let mut build = Command::new(root().join("packaging/debian/build"));
@@ -98,7 +105,7 @@ fn write_packages(binaries: &[Binary], directory: &Path) -> Result<(), String> {
 
 /// Returns a binary that runs on this machine, and builds one if the release has none.
 fn native_binary(binaries: &[Binary], directory: &Path) -> Result<PathBuf, String> {
-    let mut paths = binaries.iter().map(|binary| directory.join(binary.file_name()));
+    let mut paths = binaries.iter().map(|binary| directory.join(binary.file_name(SERVER)));
     if let Some(path) = paths.find(|path| output(&path.to_string_lossy(), &["--version"]).is_ok()) {
         return Ok(path);
     }

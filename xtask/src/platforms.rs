@@ -91,7 +91,7 @@ fn type_check(triple: &str, selection: &[&str]) -> Result<Outcome, String> {
 
 /// Runs the demo with the very binary that a release ships.
 fn run_linux(binary: Binary, emulator: Emulator) -> Result<Outcome, String> {
-    run_on(binary.triple(), emulator, || binary.build())
+    run_on(binary.triple(), emulator, || binary.build(super::dist::SERVER))
 }
 
 fn build_for_windows() -> Result<PathBuf, String> {
