@@ -12,7 +12,8 @@ mod search;
 mod simulator;
 mod subject;
 
-use clap::{Parser, Subcommand, ValueEnum};
+use clap::error::ErrorKind;
+use clap::{CommandFactory, Parser, Subcommand, ValueEnum};
 use holm_sim::ScheduleHelp;
 use holm_sim_core::cli::{self, CommandResult, parse_jobs, parse_seed};
 use simulator::AnySimulator;
@@ -154,6 +155,16 @@ fn print_help(text: &str) -> CommandResult {
 }
 
 impl Cli {
+    /// Parses the arguments of the process, or exits with a usage error.
+    pub(crate) fn from_arguments() -> Self {
+        // clap ignores such a `--`. A script with an empty variable would test Holm, and pass.
+        if std::env::args_os().skip_while(|argument| argument != "--").count() == 1 {
+            let message = "no program follows `--`; name one, or omit `--` to run Holm's own code";
+            Self::command().error(ErrorKind::MissingRequiredArgument, message).exit();
+        }
+        Self::parse()
+    }
+
     /// Dispatches the parsed subcommand.
     pub(crate) fn run(self) -> CommandResult {
         // The other commands have the provenance in their results.

@@ -3,7 +3,6 @@
 
 mod cli;
 
-use clap::Parser;
 use std::process::ExitCode;
 
 /// The node simulator spends an eighth of its time in glibc's allocator.
@@ -13,5 +12,5 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> ExitCode {
     holm_sim_core::cli::BUILD.get_or_init(|| holm_version::version!());
-    holm_sim_core::cli::finish(cli::Cli::parse().run())
+    holm_sim_core::cli::finish(cli::Cli::from_arguments().run())
 }

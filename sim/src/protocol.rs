@@ -10,7 +10,8 @@
 //! - *election safety*: each term has at most one leader.
 //! - *linearizability*: a read observes all that was acknowledged or read before it began.
 //! - *snapshots*: a member restores only intact snapshots, and none that is older than its state.
-//! - *liveness*: once the faults have ended, all members commit a new command.
+//! - *liveness*: once the faults have ended, an idle cluster keeps its leader and catches up with
+//!   it, and all members commit a new command. A majority then goes on without the others.
 //! - *own assertions*: no member panics.
 //!
 //! ```
@@ -29,14 +30,18 @@ mod check;
 mod holm;
 #[cfg(feature = "cli")]
 pub(crate) mod program;
+mod scope;
+mod summary;
 
 pub use self::holm::Holm;
-pub use check::{Failure, Summary, check, plan, replay, run, shrink, sweep};
+pub use check::{Failure, check, plan, replay, run, shrink, sweep, sweep_with};
 #[doc(hidden)]
-pub use check::{generate, run_plan, shrink_plan};
+pub use check::{generate, generate_with, run_plan, shrink_plan};
 #[cfg(feature = "cli")]
 #[doc(hidden)]
 pub use program::{Member as ProgramMember, Program};
+pub use scope::Scope;
+pub use summary::Summary;
 
 use crate::trace::State;
 use holm_raft_core::PeerLink;

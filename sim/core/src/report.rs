@@ -95,7 +95,9 @@ impl Coverage {
         let missing = keywords.chain(others.filter(|name| !self.others.contains_key(*name)));
 
         let is_private = |name: &&str| {
-            *name == "campaign" || CORE_ROLLBACKS.contains(name) || CORE_DEGRADATIONS.contains(name)
+            ["campaign", "redeliver"].contains(name)
+                || CORE_ROLLBACKS.contains(name)
+                || CORE_DEGRADATIONS.contains(name)
         };
         missing.filter(|name| self.world != World::Core || !is_private(name)).collect()
     }

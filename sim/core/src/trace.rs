@@ -23,14 +23,22 @@ pub use validate::{TraceError, check};
 /// The version of the JSON trace format, stated in the first line of a trace.
 pub const VERSION: u32 = 3;
 
+/// The checker that fails if a step does not happen as it is written.
+pub(crate) const DEVIATION_CHECKER: &str = "schedule";
 /// The checker that fails if a schedule's expectation is not met.
 pub(crate) const EXPECTATION_CHECKER: &str = "expectation";
 
-/// Returns the word that introduces a failure of this checker in all output. A schedule whose
-/// expectation fails has missed its situation, but nothing is broken.
+/// Returns whether a failure of this checker is that of a line in the schedule. Such a run has
+/// missed its situation, but nothing is broken.
+#[doc(hidden)]
+pub fn blames_schedule(checker: &str) -> bool {
+    [DEVIATION_CHECKER, EXPECTATION_CHECKER].contains(&checker)
+}
+
+/// Returns the word that introduces a failure of this checker in all output.
 #[doc(hidden)]
 pub fn failure_label(checker: &str) -> &'static str {
-    if checker == EXPECTATION_CHECKER { "UNEXPECTED" } else { "BROKEN" }
+    if blames_schedule(checker) { "UNEXPECTED" } else { "BROKEN" }
 }
 
 /// The events of a run, in time order. The default value discards all events;
@@ -46,6 +54,9 @@ pub struct Trace {
     pub(crate) votings: Vec<details::Voting>,
     #[doc(hidden)]
     pub provenance: Provenance,
+    /// The command or the name of the tested protocol, if it is a black box.
+    #[doc(hidden)]
+    pub program: Option<String>,
 }
 
 /// An event, with its simulated time.
@@ -256,6 +267,7 @@ impl Trace {
             warnings: Vec::new(),
             votings: Vec::new(),
             provenance: Provenance { commit: None, mutation: None },
+            program: None,
         }
     }
 

@@ -15,9 +15,10 @@ use serde_json::{Value, json};
 const TEMPLATE: &str = include_str!("view/page.html");
 const STYLE: &str = include_str!("view/view.css");
 /// The viewer's JavaScript modules. Each imports only from those before it.
-const MODULES: [&str; 4] = [
+const MODULES: [&str; 5] = [
     picture::SCRIPT,
     include_str!("view/index.js"),
+    include_str!("view/harm.js"),
     include_str!("view/timeline.js"),
     include_str!("view/view.js"),
 ];
@@ -27,15 +28,25 @@ const MODULES: [&str; 4] = [
 /// # Errors
 /// Fails if the text is not a valid trace.
 pub fn page(trace: &str) -> Result<String, TraceError> {
+    page_with_origin(trace, None)
+}
+
+/// Like [`page`], with a title that also says where the run comes from, such as "seed 7".
+///
+/// The trace can't say that. Its own seed only draws the delays and timeouts of a schedule, which
+/// may have been written by hand, or shrunk from another seed.
+#[doc(hidden)]
+pub fn page_with_origin(trace: &str, origin: Option<&str>) -> Result<String, TraceError> {
     check(trace)?;
 
     let header = trace.lines().next().unwrap_or_default();
     let header: Value = serde_json::from_str(header).unwrap_or_default();
-    let title = match text(&header["world"]) {
-        "experiment" => format!("holm-sim, experiment, seed {}", header["seed"]),
-        "protocol" => format!("holm-sim, protocol check, seed {}", header["seed"]),
-        world => format!("holm-sim, {world} simulator, seed {}", header["seed"]),
+    let subject = match (text(&header["world"]), header["program"].as_str()) {
+        ("experiment", _) => format!("experiment, seed {}", header["seed"]),
+        (_, Some(program)) => format!("check of {program}"),
+        (world, None) => format!("{world} simulator"),
     };
+    let title = ["holm-sim", &subject].into_iter().chain(origin).collect::<Vec<_>>().join(", ");
 
     let keywords = World::Core.keywords().into_iter().chain(World::Node.keywords());
     let classes: serde_json::Map<String, Value> =

@@ -76,6 +76,21 @@ mistakes! {
     SnapshotNotSaved,
     /// A member whose log is compacted entirely forgets the term of its last entry.
     LastTermLostInCompaction,
+
+    /// A candidate needs the vote of every member.
+    ElectionNeedsAll,
+    /// A leader commits only what every member has.
+    CommitNeedsAll,
+    /// A leader confirms a read with every member.
+    ReadNeedsAll,
+    /// A candidate counts its votes only when one arrives, so a sole member never leads.
+    OwnVoteNotCounted,
+    /// A leader sends only when it has a new command or read.
+    NoHeartbeats,
+    /// A follower takes the commit index only from appends with entries.
+    HeartbeatDoesNotCommit,
+    /// A leader that hears of a later term keeps its claim, although it acts as a follower.
+    DeposedLeaderClaimsToLead,
 }
 
 thread_local! {

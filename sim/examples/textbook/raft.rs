@@ -4,7 +4,7 @@
 //! correct.
 
 use super::log::{Entry, EntryId, Log, Snapshot, Write};
-use super::mistake::Mistake::*;
+use super::mistake::Mistake::{self, *};
 use super::mistake::makes;
 use holm_sim::Random;
 use holm_sim::protocol::{Output, Protocol, Setup};
@@ -21,6 +21,8 @@ pub(crate) struct Textbook {
     timer: u64,
     role: Role,
     leader: Option<u64>,
+    /// The latest term in which this process has won.
+    led_term: Option<u64>,
     term: u64,
     vote: Option<u64>,
     log: Log,
@@ -94,6 +96,7 @@ impl Protocol for Textbook {
             timer: 0,
             role: Role::Follower,
             leader: None,
+            led_term: None,
             term: 0,
             vote: None,
             log: Log::default(),
@@ -122,6 +125,7 @@ impl Protocol for Textbook {
         self.timer -= 1;
         match self.role {
             _ if self.timer > 0 => {}
+            Role::Leader if makes(NoHeartbeats) => self.reset_election_timer(),
             Role::Leader => self.broadcast(out),
             _ => _ = self.expire_election_timer(out),
         }
@@ -179,11 +183,14 @@ impl Protocol for Textbook {
     }
 
     fn propose(&mut self, command: Vec<u8>, out: &mut Out) {
-        self.append(Some(command), out);
+        if self.role == Role::Leader {
+            self.append(Some(command), out);
+        }
     }
 
     fn start_read(&mut self, number: u64, _now_millis: u64, out: &mut Out) {
         let round = match () {
+            () if self.role != Role::Leader => return,
             () if makes(ReadWithoutQuorum) => 0,
             () if makes(ReadUsesOldRound) => self.round,
             () => self.round + 1,
@@ -205,7 +212,7 @@ impl Protocol for Textbook {
     }
 
     fn leadership(&self) -> Option<u64> {
-        (self.role == Role::Leader).then_some(self.term)
+        self.led_term.filter(|_| self.role == Role::Leader || makes(DeposedLeaderClaimsToLead))
     }
 
     fn trace_message(message: &Message) -> (&'static str, u64, String) {
@@ -313,18 +320,24 @@ impl Textbook {
         }
 
         let votes = voters.len();
-        if self.is_majority(votes) {
+        let is_counted = voter != self.setup.id || !makes(OwnVoteNotCounted);
+        if is_counted && self.is_quorum(votes, ElectionNeedsAll) {
             self.become_leader(out);
         }
     }
 
-    fn is_majority(&self, count: usize) -> bool {
+    /// Returns whether so many members are a majority, or all of them if `needs_all` is made.
+    fn is_quorum(&self, count: usize, needs_all: Mistake) -> bool {
+        if makes(needs_all) {
+            return count as u64 == self.setup.members;
+        }
         2 * count as u64 + u64::from(makes(HalfIsMajority)) > self.setup.members
     }
 
     fn become_leader(&mut self, out: &mut Out) {
         self.role = Role::Leader;
         self.leader = Some(self.setup.id);
+        self.led_term = Some(self.term);
         for follower in self.followers.values_mut() {
             let matched = if makes(MatchIndexKept) { follower.matched } else { 0 };
             *follower = Follower { sent_after: self.log.last().index, matched, round: 0 };
@@ -395,9 +408,10 @@ impl Textbook {
         Some(follower)
     }
 
-    /// Returns whether this member and the followers that pass `test` are a majority.
-    fn has_majority(&self, test: impl Fn(&Follower) -> bool) -> bool {
-        self.is_majority(1 + self.followers.values().filter(|follower| test(follower)).count())
+    /// Returns whether this member and the followers that pass `test` are a quorum.
+    fn has_quorum(&self, needs_all: Mistake, test: impl Fn(&Follower) -> bool) -> bool {
+        let followers = self.followers.values().filter(|follower| test(follower));
+        self.is_quorum(1 + followers.count(), needs_all)
     }
 
     fn is_own_entry(&self, index: u64) -> bool {
@@ -406,7 +420,7 @@ impl Textbook {
 
     fn advance_commit(&mut self, out: &mut Out) {
         let is_committed = |index: &u64| {
-            self.has_majority(|follower| follower.matched >= *index)
+            self.has_quorum(CommitNeedsAll, |follower| follower.matched >= *index)
                 && (self.is_own_entry(*index) || makes(OldEntryCommitted))
         };
 
@@ -435,7 +449,7 @@ impl Textbook {
         }
 
         for (number, round) in std::mem::take(&mut self.reads) {
-            if self.has_majority(|follower| follower.round >= round) {
+            if self.has_quorum(ReadNeedsAll, |follower| follower.round >= round) {
                 out.finish_read(number);
             } else {
                 self.reads.push((number, round));
@@ -482,7 +496,9 @@ impl Textbook {
         if makes(AppliesTwice) && commit == self.commit && commit > self.log.start() {
             self.commit -= 1;
         }
-        self.commit_up_to(commit.min(verified), out);
+        if matched > previous.index || !makes(HeartbeatDoesNotCommit) {
+            self.commit_up_to(commit.min(verified), out);
+        }
         Body::Accepted { matched, round }
     }
 

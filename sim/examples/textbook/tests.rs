@@ -2,7 +2,8 @@
 
 use crate::mistake::{MISTAKE, Mistake};
 use crate::raft::Textbook;
-use holm_sim::{Tracing, protocol};
+use holm_sim::Tracing;
+use holm_sim::protocol::{self, Scope};
 
 #[test]
 fn correct_raft_passes_with_all_parts_tested() {
@@ -27,6 +28,39 @@ fn mistakes_give_short_schedules_that_only_they_fail() {
         assert_eq!(replay().violation.as_ref(), Some(&failure.violation));
         MISTAKE.set(None);
         assert_eq!(replay().violation, None, "{failure}");
+    }
+}
+
+#[test]
+fn raft_that_is_safe_but_does_not_work_fails() {
+    for (mistake, phrase) in [
+        (Mistake::ElectionNeedsAll, "no new command in 30s without member"),
+        (Mistake::CommitNeedsAll, "no new command in 30s without member"),
+        (Mistake::ReadNeedsAll, "no read has been served in 30s without member"),
+        (Mistake::OwnVoteNotCounted, "the voters are 1, led by no member"),
+        (Mistake::NoHeartbeats, "leaders have been elected"),
+        (Mistake::HeartbeatDoesNotCommit, "of its leader's"),
+        (Mistake::DeposedLeaderClaimsToLead, "still claims to lead"),
+    ] {
+        MISTAKE.set(Some(mistake));
+        let mut violations =
+            (0..100).filter_map(|seed| protocol::generate::<Textbook>(seed).0.violation);
+        let violation = violations.next().expect(phrase);
+        assert!(violation.checker == "liveness" && violation.says.contains(phrase), "{violation}");
+    }
+}
+
+#[test]
+fn scope_leaves_out_restarts_and_says_so() {
+    let scope = Scope::default().with_members(3);
+    MISTAKE.set(Some(Mistake::VoteNotSaved));
+    let failure = protocol::sweep_with::<Textbook>(0..40, scope).expect_err("a vote is lost");
+    assert_eq!(failure.plan.settings.members, 3);
+
+    let summary = protocol::sweep_with::<Textbook>(0..40, scope.without_restarts());
+    let summary = summary.unwrap_or_else(|failure| panic!("{failure}")).to_string();
+    for part in ["restarts", "a sole member", "five members"] {
+        assert!(summary.contains(&format!("not tested: {part}")), "{summary}");
     }
 }
 

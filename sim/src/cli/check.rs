@@ -3,7 +3,7 @@
 use super::CommandResult;
 use super::subject::{FOUND_IN_PROGRAM, ProgramOptions, Subject, quote};
 use clap::Args;
-use holm_sim::protocol::Summary;
+use holm_sim::protocol::{Scope, Summary};
 use holm_sim::trace::{Trace, TraceEvent};
 use holm_sim::{Shrunk, Tracing, Violation, view};
 use holm_sim_core::cli::{parse_range, print, provenance, save_page, save_schedule};
@@ -18,6 +18,12 @@ pub(super) struct Check {
     /// The seeds, as FIRST..END (END is exclusive).
     #[arg(long, value_parser = parse_range, default_value = "0..1000")]
     seeds: Range<u64>,
+    /// Give each seed this many members, instead of one to five.
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..=Scope::MEMBERS_MAX))]
+    members: Option<u64>,
+    /// Never restart a member, for a Raft that does not persist yet.
+    #[arg(long)]
+    no_restarts: bool,
     /// Directory for the schedule and the page of a failure.
     #[arg(long, value_name = "DIRECTORY", default_value = "failures")]
     out: PathBuf,
@@ -40,7 +46,7 @@ impl Check {
 
         let mut summary = Summary::default();
         for seed in self.seeds.clone() {
-            let (outcome, plan) = subject.generate(seed)?;
+            let (outcome, plan) = subject.generate(seed, self.scope())?;
             if let Some(violation) = outcome.violation {
                 bar.finish_and_clear();
                 eprintln!(
@@ -58,6 +64,12 @@ impl Check {
         bar.finish_and_clear();
         print(&format!("{summary}\n"))?;
         Ok(ExitCode::SUCCESS)
+    }
+
+    fn scope(&self) -> Scope {
+        let scope = Scope::default();
+        let scope = self.members.map_or(scope, |members| scope.with_members(members));
+        if self.no_restarts { scope.without_restarts() } else { scope }
     }
 
     /// Shrinks a failing plan, prints it, and saves it with its page.
@@ -78,17 +90,17 @@ impl Check {
         let original = Shrunk { plan: plan.clone(), checker, says, tried: 0 };
         save_schedule(&original, &origin, &path)?;
 
-        let shrunk = subject.shrink(plan, self.tries)?;
-        save_schedule(&shrunk, &origin, &path)?;
+        let shrunk = subject.shrink(plan, self.scope(), self.tries)?;
+        let mut trace = trace_failure(subject, &shrunk)?;
+        trace.provenance = provenance();
+        save_schedule(&shrunk, &format!("shrunk from seed {seed}; {origin}"), &path)?;
 
         let label = holm_sim_core::trace::failure_label(shrunk.checker);
         print(&format!("seed {seed}: {label}: {}: {}\n", shrunk.checker, shrunk.says))?;
-
-        let mut trace = subject.run(&shrunk.plan, Tracing::Kept)?.trace;
-        trace.provenance = provenance();
         print(&format!("{}\n{}\n", last_log_lines(&trace), shrunk.plan.text()))?;
 
-        let page = view::page(&trace.json()).map_err(|error| error.to_string())?;
+        let page = view::page_with_origin(&trace.json(), Some(&format!("shrunk from seed {seed}")));
+        let page = page.map_err(|error| error.to_string())?;
         save_page(&page, &path.with_extension("html"))?;
 
         let binary = std::env::args_os().next().unwrap_or_else(|| "holm-sim".into());
@@ -102,10 +114,28 @@ impl Check {
     }
 }
 
+/// Returns the trace of a failure. Fails if tracing changes the run, which only `describe` can do.
+fn trace_failure(subject: &Subject, failure: &Shrunk<Plan>) -> Result<Trace, String> {
+    let outcome = subject.run(&failure.plan, Tracing::Kept)?;
+    match outcome.violation {
+        Some(traced) if traced.says == failure.says => Ok(outcome.trace),
+        other => Err(format!(
+            "the run ends differently with a trace, for which the program also gets `describe`; \
+             that request must change nothing, and draw no random number\n  without a trace: {}: \
+             {}\n  with a trace:    {}",
+            failure.checker,
+            failure.says,
+            other.map_or("it passes".to_owned(), |violation| violation.to_string()),
+        )),
+    }
+}
+
 /// Returns the log lines that directly precede a trace's violation, such as a stack trace.
 fn last_log_lines(trace: &Trace) -> String {
+    const LINES_MAX: usize = 40;
+
     let mut lines = Vec::new();
-    for line in trace.lines().iter().rev().skip(1) {
+    for line in trace.lines().iter().rev().skip(1).take(LINES_MAX) {
         let TraceEvent::Said { node, says } = &line.what else { break };
         lines.push(format!("  member {node}: {says}\n"));
     }

@@ -5,6 +5,7 @@ use super::subject::{FOUND_IN_PROGRAM, ProgramOptions, Subject};
 use clap::{ArgGroup, Args};
 use holm_runtime::topology::Topology;
 use holm_sim::core_sim::FixedTopology;
+use holm_sim::protocol::Scope;
 use holm_sim::{AnySchedule, Mode, Outcome, Shrunk, TextError, Tracing};
 use holm_sim_core::cli::{RunOptions, Simulator, require_shrinkable};
 use holm_sim_core::common::schedule::file::ScheduleFile;
@@ -72,7 +73,7 @@ impl AnySimulator {
 
     /// Returns the plan of a seed of `check`. After an error, any plan will do, because none runs.
     fn generate_for_black_box(&self, seed: u64) -> AnySchedule {
-        match self.subject().and_then(|subject| subject.generate(seed)) {
+        match self.subject().and_then(|subject| subject.generate(seed, Scope::default())) {
             Ok((_, plan)) => AnySchedule::from_core(plan),
             Err(error) => {
                 self.generation_error.get_or_init(|| error);
@@ -91,7 +92,7 @@ impl AnySimulator {
         }
 
         let Shrunk { plan, checker, says, tried } =
-            self.subject()?.shrink(core_plan(schedule), tries_max)?;
+            self.subject()?.shrink(core_plan(schedule), Scope::default(), tries_max)?;
         Ok(Shrunk { plan: AnySchedule::from_core(plan), checker, says, tried })
     }
 }

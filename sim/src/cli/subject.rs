@@ -1,7 +1,7 @@
 //! The protocol that a subcommand tests as a black box: a program, or Holm's own core.
 
 use clap::Args;
-use holm_sim::protocol::{self, Holm, Program};
+use holm_sim::protocol::{self, Holm, Program, Scope};
 use holm_sim::{Outcome, Shrunk, Tracing};
 use holm_sim_core::cli::ShrinkDisplay;
 use holm_sim_core::core_sim::schedule::Plan;
@@ -67,10 +67,10 @@ pub(super) fn quote(argument: &str) -> String {
 
 impl Subject {
     /// Runs a seed of `check`, and also returns its plan.
-    pub(super) fn generate(&self, seed: u64) -> Result<(Outcome, Plan), String> {
+    pub(super) fn generate(&self, seed: u64, scope: Scope) -> Result<(Outcome, Plan), String> {
         match self {
-            Self::Holm => Ok(protocol::generate::<Holm>(seed)),
-            Self::Program(program) => program.generate(seed),
+            Self::Holm => Ok(protocol::generate_with::<Holm>(seed, scope)),
+            Self::Program(program) => program.generate(seed, scope),
         }
     }
 
@@ -82,12 +82,17 @@ impl Subject {
     }
 
     /// Shrinks a plan, and shows the progress on standard error. Fails if the plan passes.
-    pub(super) fn shrink(&self, plan: &Plan, tries_max: u64) -> Result<Shrunk<Plan>, String> {
+    pub(super) fn shrink(
+        &self,
+        plan: &Plan,
+        scope: Scope,
+        tries_max: u64,
+    ) -> Result<Shrunk<Plan>, String> {
         let mut display = ShrinkDisplay::new(tries_max);
         let report = &mut |progress| display.update(progress);
         let shrunk = match self {
-            Self::Holm => protocol::shrink_plan::<Holm>(plan, tries_max, report),
-            Self::Program(program) => program.shrink(plan, tries_max, report)?,
+            Self::Holm => protocol::shrink_plan::<Holm>(plan, scope, tries_max, report),
+            Self::Program(program) => program.shrink(plan, scope, tries_max, report)?,
         };
 
         let seed = plan.settings.seed;

@@ -7,12 +7,13 @@ mod nemesis;
 pub(crate) mod observer;
 mod payloads;
 mod peers;
+mod redelivery;
 mod schedule;
 mod transport;
 
 pub(crate) use faults::generate;
 pub(crate) use lines::split_off_repetitions;
-pub(crate) use schedule::{EventName, explore, run};
+pub(crate) use schedule::{explore, run};
 pub(crate) use transport::Transport;
 
 use super::{Effect, Frame, Output, Protocol, Setup};
@@ -152,6 +153,8 @@ pub(crate) struct Cluster<P: Protocol> {
     pub(crate) observer: Observer,
     /// What the members have shown since the nemesis last looked, if the run has one.
     signs: Option<Vec<Sign>>,
+    /// Each message with the time at which it was sent, if the run may redeliver some.
+    sent: Option<Vec<(u64, Envelope<P::Message>)>>,
 }
 
 impl<P: Protocol> Cluster<P> {
@@ -188,6 +191,7 @@ impl<P: Protocol> Cluster<P> {
             machines: (0..count).map(machine).collect(),
             observer: Observer::new(count),
             signs: None,
+            sent: None,
             plan,
         };
 
@@ -538,7 +542,12 @@ impl<P: Protocol> Cluster<P> {
 
                 // The message's id is the index that its `Sent` event gets in the trace.
                 let line = self.trace.lines().len();
-                self.send(Envelope { line, from, to, frame, bytes, priority, route: Vec::new() });
+                let envelope =
+                    Envelope { line, from, to, frame, bytes, priority, route: Vec::new() };
+                if let Some(sent) = &mut self.sent {
+                    sent.push((self.now, envelope.clone()));
+                }
+                self.send(envelope);
             }
             Effect::Persist(_) | Effect::WaitForDisk => unreachable!("`step` has handled these"),
         }

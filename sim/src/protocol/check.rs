@@ -1,12 +1,12 @@
 //! Runs seeds and schedules on a [`Protocol`], and shrinks their failures.
 
-use super::Protocol;
-use super::black_box::{self, EventName};
+use super::{Protocol, Scope, Summary, black_box};
 use crate::common::outcome::{Outcome, Tracing};
 use crate::common::schedule::TextError;
 use crate::common::schedule::shrink::{ShrinkProgress, Shrunk, shrink_with_progress};
 use crate::common::violation::Violation;
 use holm_sim_core::core_sim::Plan;
+use holm_sim_core::core_sim::schedule::Minority;
 use std::fmt;
 use std::ops::Range;
 
@@ -43,61 +43,6 @@ impl fmt::Display for Failure {
 
 impl std::error::Error for Failure {}
 
-/// What some seeds have tested without a failure. `Display` also names what they could not test.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
-pub struct Summary {
-    /// The number of seeds.
-    pub seeds: u64,
-    /// The number of terms that had a leader.
-    pub elections: u64,
-    /// The number of committed commands.
-    pub commits: u64,
-    /// The number of reads that members have finished.
-    pub reads: u64,
-    /// The number of snapshots that members have taken.
-    pub snapshots: u64,
-    /// The number of snapshots that members have restored, from their disks or from each other.
-    pub restores: u64,
-    /// The number of campaigns that the schedules have started.
-    pub campaigns: u64,
-}
-
-impl Summary {
-    /// Adds a run that has passed.
-    #[doc(hidden)]
-    pub fn add(&mut self, outcome: &Outcome) {
-        let count = |name| outcome.coverage.others.get(name).copied().unwrap_or(0);
-        self.seeds += 1;
-        self.elections += outcome.elections;
-        self.commits += outcome.commits;
-        self.reads += count(EventName::READS);
-        self.snapshots += count(EventName::SNAPSHOTS);
-        self.restores += outcome.installed;
-        self.campaigns += count(EventName::CAMPAIGNS);
-    }
-}
-
-impl fmt::Display for Summary {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { seeds, elections, commits, reads, snapshots, restores, campaigns } = *self;
-        write!(f, "{seeds} seeds pass, with {elections} elections, {commits} commands, ")?;
-        write!(f, "{reads} reads, {snapshots} snapshots and {restores} restores")?;
-
-        for (is_untested, part) in [
-            (reads == 0, "reads, because no member has finished one"),
-            (snapshots == 0, "snapshots, because no member has taken one"),
-            (snapshots > 0 && restores == 0, "restoring a snapshot, which no member has done"),
-            (campaigns == 0, "campaigns at a chosen time, because no member has begun one"),
-        ] {
-            if is_untested {
-                write!(f, "\nnot tested: {part}")?;
-            }
-        }
-        Ok(())
-    }
-}
-
 /// Like [`sweep`], but returns only the total number of committed commands.
 ///
 /// # Errors
@@ -111,15 +56,23 @@ pub fn check<P: Protocol>(seeds: Range<u64>) -> Result<u64, Box<Failure>> {
 /// # Errors
 /// Returns the first seed that violates an invariant, with its shrunk schedule.
 pub fn sweep<P: Protocol>(seeds: Range<u64>) -> Result<Summary, Box<Failure>> {
+    sweep_with::<P>(seeds, Scope::default())
+}
+
+/// Like [`sweep`], with only the clusters and faults of a [`Scope`].
+///
+/// # Errors
+/// Returns the first seed that violates an invariant, with its shrunk schedule.
+pub fn sweep_with<P: Protocol>(seeds: Range<u64>, scope: Scope) -> Result<Summary, Box<Failure>> {
     let mut summary = Summary::default();
     for seed in seeds {
-        let (outcome, plan) = generate::<P>(seed);
+        let (outcome, plan) = generate_with::<P>(seed, scope);
         let Some(violation) = outcome.violation.clone() else {
             summary.add(&outcome);
             continue;
         };
 
-        let failure = match shrink::<P>(&plan, SHRINK_TRIES) {
+        let failure = match shrink_plan::<P>(&plan, scope, SHRINK_TRIES, &mut |_| ()) {
             Some(Shrunk { plan, checker, says, .. }) => {
                 Failure { seed, violation: Violation { checker, says }, plan }
             }
@@ -163,12 +116,26 @@ pub fn replay<P: Protocol>(plan: &Plan) -> Result<u64, Violation> {
 /// Shrinks a failing schedule, using at most `tries_max` runs. Returns `None` if it does not fail.
 #[must_use]
 pub fn shrink<P: Protocol>(plan: &Plan, tries_max: u64) -> Option<Shrunk<Plan>> {
-    shrink_plan::<P>(plan, tries_max, &mut |_| ())
+    shrink_plan::<P>(plan, Scope::default(), tries_max, &mut |_| ())
 }
 
 /// Runs a seed, and also returns the schedule that repeats the run.
 pub fn generate<P: Protocol>(seed: u64) -> (Outcome, Plan) {
-    black_box::explore::<P>(seed)
+    generate_with::<P>(seed, Scope::default())
+}
+
+/// Like [`generate`], within a scope.
+pub fn generate_with<P: Protocol>(seed: u64, scope: Scope) -> (Outcome, Plan) {
+    const USUAL_MEMBERS: u64 = 3;
+
+    // A protocol may refuse to start alone. That is no failure, unless the caller asks for it.
+    let (outcome, plan) = black_box::explore::<P>(seed, scope);
+    let has_panicked = outcome.violation.as_ref().is_some_and(|it| it.checker == "own assertions");
+    if has_panicked && outcome.micros == 0 && plan.settings.members == 1 && scope.members.is_none()
+    {
+        return black_box::explore::<P>(seed, scope.with_members(USUAL_MEMBERS));
+    }
+    (outcome, plan)
 }
 
 /// Runs a parsed schedule.
@@ -176,24 +143,33 @@ pub fn run_plan<P: Protocol>(plan: Plan, tracing: Tracing) -> Outcome {
     black_box::run::<P>(plan, tracing)
 }
 
-/// Like [`shrink`], but calls `report` before each run.
+/// Like [`shrink`], but stays within `scope`, and calls `report` before each run.
 pub fn shrink_plan<P: Protocol>(
     plan: &Plan,
+    scope: Scope,
     tries_max: u64,
     report: &mut dyn FnMut(ShrinkProgress),
 ) -> Option<Shrunk<Plan>> {
-    shrink_under(&|candidate| run_plan::<P>(candidate, Tracing::Off), plan, tries_max, report)
+    let run = |candidate| run_plan::<P>(candidate, Tracing::Off);
+    shrink_under(&run, plan.clone(), scope, tries_max, report)
 }
 
 /// Shrinks a schedule that fails under `run`.
 fn shrink_under(
     run: &dyn Fn(Plan) -> Outcome,
-    plan: &Plan,
+    mut plan: Plan,
+    scope: Scope,
     tries_max: u64,
     report: &mut dyn FnMut(ShrinkProgress),
 ) -> Option<Shrunk<Plan>> {
     let mut passed = run(plan.clone());
     let checker = passed.violation.take()?.checker;
+
+    // The phases that the run has not reached would only slow down the candidates that pass.
+    if passed.micros < plan.settings.faults_end {
+        plan.settings.idle = 0;
+        plan.settings.minority = Minority::None;
+    }
 
     // Many candidates never recover. Waiting for them would take most of the time, and only
     // liveness needs it.
@@ -207,7 +183,8 @@ fn shrink_under(
 
     let run_candidate = |mut candidate: Plan| {
         // A protocol may fail in other clusters for another reason, which would hide the first.
-        if is_usual_cluster(plan) && !is_usual_cluster(&candidate) {
+        let is_resized = scope.members.is_some_and(|members| members != candidate.settings.members);
+        if is_resized || (is_usual_cluster(&plan) && !is_usual_cluster(&candidate)) {
             return passed.clone();
         }
 
@@ -219,10 +196,10 @@ fn shrink_under(
         candidate.settings.recovery_timeout = timeout;
         run(candidate)
     };
-    shrink_with_progress(&run_candidate, plan, tries_max, report)
+    shrink_with_progress(&run_candidate, &plan, tries_max, report)
 }
 
-/// Returns whether a plan has several members and a link between any two, as each seed has.
+/// Returns whether a plan has several members and a link between any two, as most seeds have.
 fn is_usual_cluster(plan: &Plan) -> bool {
     let members = plan.settings.members;
     members > 1 && plan.links.len() as u64 >= members * (members - 1) / 2

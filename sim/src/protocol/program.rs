@@ -13,7 +13,7 @@ mod transcript;
 
 pub use member::Member;
 
-use super::{generate, run_plan, shrink_plan};
+use super::{Scope, generate_with, run_plan, shrink_plan};
 use crate::trace::{Trace, TraceEvent};
 use crate::{Outcome, ShrinkProgress, Shrunk, Tracing};
 use format::Extension;
@@ -35,6 +35,8 @@ const REPETITION_BASE: u64 = 4;
 /// later calls return the same error. A crash is no error, but a violation.
 pub struct Program {
     pool: &'static Pool,
+    /// The command, as a trace names it.
+    name: String,
     needs_ordered_links: bool,
     generated_seeds: AtomicU64,
 }
@@ -47,25 +49,26 @@ impl Program {
     pub fn launch(command: &[String], response_timeout: Duration) -> Result<Self, String> {
         let pool = Pool::install(command, response_timeout)?;
         let needs_ordered_links = member::probe(pool)?.contains(&Extension::OrderedLinks);
-        Ok(Self { pool, needs_ordered_links, generated_seeds: AtomicU64::new(0) })
+        let name = command.join(" ");
+        Ok(Self { pool, name, needs_ordered_links, generated_seeds: AtomicU64::new(0) })
     }
 
     /// Runs a seed, and also returns its plan. Repeats each failure, and a sample of the others.
     ///
     /// # Errors
     /// See [`Program`].
-    pub fn generate(&self, seed: u64) -> Result<(Outcome, Plan), String> {
+    pub fn generate(&self, seed: u64, scope: Scope) -> Result<(Outcome, Plan), String> {
         let generate = if self.needs_ordered_links {
-            generate::<Member<true>>
+            generate_with::<Member<true>>
         } else {
-            generate::<Member<false>>
+            generate_with::<Member<false>>
         };
-        let ((outcome, plan), transcript) = transcript::record(|| generate(seed));
+        let ((outcome, plan), transcript) = transcript::record(|| generate(seed, scope));
 
         let count = self.generated_seeds.fetch_add(1, Ordering::Relaxed) + 1;
         let is_sampled = REPETITION_BASE.pow(count.ilog(REPETITION_BASE)) == count;
         if is_sampled || outcome.violation.is_some() {
-            transcript.compare(|| generate(seed));
+            transcript.compare(|| generate(seed, scope));
         }
 
         self.check().map_err(|error| format!("seed {seed}: {error}"))?;
@@ -84,6 +87,7 @@ impl Program {
         };
         let mut outcome = self.repeat(|| run(plan.clone(), tracing))?;
         add_crash_output(&mut outcome.trace);
+        outcome.trace.program = Some(self.name.clone());
         Ok(outcome)
     }
 
@@ -104,13 +108,14 @@ impl Program {
     pub fn shrink(
         &self,
         plan: &Plan,
+        scope: Scope,
         tries_max: u64,
         report: &mut dyn FnMut(ShrinkProgress),
     ) -> Result<Option<Shrunk<Plan>>, String> {
         let shrunk = if self.needs_ordered_links {
-            shrink_plan::<Member<true>>(plan, tries_max, report)
+            shrink_plan::<Member<true>>(plan, scope, tries_max, report)
         } else {
-            shrink_plan::<Member<false>>(plan, tries_max, report)
+            shrink_plan::<Member<false>>(plan, scope, tries_max, report)
         };
 
         self.check()?;

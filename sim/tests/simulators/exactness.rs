@@ -101,7 +101,9 @@ fn actions_without_case<A: AnyAction>(simulator: &str) -> Vec<&'static str> {
 fn each_action_has_a_case() {
     let core = actions_without_case::<core_sim::schedule::Action>("core");
     let node = actions_without_case::<node_schedule::action::Action>("node");
-    assert!(core.is_empty() && node.is_empty(), "core: {core:?}; node: {node:?}");
+
+    // Only a black box redelivers, which `protocols.rs` tests.
+    assert!(core == ["redeliver"] && node.is_empty(), "core: {core:?}; node: {node:?}");
 }
 
 #[test]

@@ -33,7 +33,8 @@ fn command(arguments: &str, program: &[&str]) -> Command {
     std::fs::write(scratch::directory().join("short.schedule"), SHORT).unwrap();
 
     let mut command = Command::new(env!("CARGO_BIN_EXE_holm-sim"));
-    command.current_dir(scratch::directory()).args(arguments.split(' ')).arg("--").args(program);
+    command.current_dir(scratch::directory()).args(arguments.split(' '));
+    command.args((!program.is_empty()).then_some("--")).args(program);
     command
 }
 
@@ -67,6 +68,21 @@ fn check_without_program_tests_holm() {
 }
 
 #[test]
+fn empty_command_is_a_usage_error() {
+    for arguments in ["check --", "replay short.schedule --"] {
+        run(arguments, &[]).assert(2, &["no program follows `--`"]);
+    }
+}
+
+#[test]
+fn failure_that_a_trace_changes_is_an_error() {
+    let action = "case $line in *start*) shown=;; *describe*) shown=1;; \
+                  *tick*) [ -n \"$shown\" ] || exit 3;; esac";
+    run_script("check --tries 1", "type", action).assert(1, &["`describe`; that request must"]);
+    assert!(!scratch::directory().join("failures/own-assertions-0.html").exists());
+}
+
+#[test]
 fn experiment_refuses_settings_that_holm_lacks() {
     let text = "sites.a.members = 3\nsettings.check_quorum = false";
     std::fs::write(scratch::directory().join("unchecked.toml"), text).unwrap();
@@ -85,7 +101,11 @@ fn check_with_crashing_program_saves_shrunk_failure_with_stderr() {
     let crash = "echo first >&2; echo last >&2; exit 3";
     let checked = run_script("check --tries 20", "now_millis", crash);
     checked.assert(1, &["own assertions", "exits (exit status: 3)", ": first\n", " replay fail"]);
-    assert!(read_file("failures/own-assertions-0.html").contains(r#""says":"first""#));
+    let page = read_file("failures/own-assertions-0.html");
+    assert!(page.contains(r#""says":"first""#));
+    assert!(
+        page.contains("<h1>holm-sim, check of sh -c while") && page.contains("from seed 0</h1>")
+    );
     assert!(read_file("failures/own-assertions-0.schedule").contains("set relaying off"));
 
     let replayed = run_script("replay failures/own-assertions-0.schedule", "now_millis", crash);
@@ -312,6 +332,24 @@ fn page_of_program_shows_only_what_it_reveals() {
         "{shown}"
     );
     assert!(!shown.contains("durable 0") && !shown.contains("data-error"), "{shown}");
+}
+
+#[test]
+#[ignore = "needs Chromium and Python; run `cargo xtask ignored`"]
+fn page_of_failure_shows_the_lost_entries() {
+    let example = edit_example("if is_up_to_date and ", "if ");
+    let lesson = format!("{LESSONS}/election-restriction.schedule");
+    std::fs::copy(lesson, scratch::directory().join("lesson")).unwrap();
+    run("view lesson", &example).assert(0, &[]);
+
+    let page = browser::render(&scratch::directory().join("lesson.html"), "");
+    let (shown, _) = page.split_once("<script").unwrap();
+    for part in
+        ["check of python3 raft.py", "Log entries 2 to 3 are lost", "was committed with term 2"]
+    {
+        assert!(shown.contains(part), "{part}: {shown}");
+    }
+    assert_eq!(shown.matches("class=\"cell lost\"").count(), 2, "{shown}");
 }
 
 #[test]

@@ -2,7 +2,7 @@
 
 use holm_sim::core_sim::Plan;
 use holm_sim::experiment::{Experiment, Subject};
-use holm_sim::protocol::{self, Holm, Output, Protocol, Setup, check, replay, sweep};
+use holm_sim::protocol::{self, Holm, Output, Protocol, Scope, Setup, replay, sweep, sweep_with};
 use holm_sim::trace::TraceEvent;
 use holm_sim::{Tracing, Violation};
 use std::sync::Mutex;
@@ -26,6 +26,7 @@ const COMMITS_TWICE: u8 = 7;
 const FINISHES_OTHER_READ: u8 = 8;
 const TRUNCATES_SNAPSHOT: u8 = 9;
 const RESTORES_OLD_SNAPSHOT: u8 = 10;
+const REFUSES_TO_BE_ALONE: u8 = 11;
 
 /// A minimal protocol with a fixed leader, member 1, which commits what its disk holds.
 struct Primary<const BUG: u8> {
@@ -48,6 +49,7 @@ impl<const BUG: u8> Protocol for Primary<BUG> {
 
     fn start(setup: &Setup, disk: &[Vec<u8>], out: &mut Output<Self>) -> Self {
         assert!(BUG != PANICS_ON_RESTART || disk.is_empty(), "a restart");
+        assert!(BUG != REFUSES_TO_BE_ALONE || setup.members > 1, "no peer");
         let replayed = disk.iter().filter(|_| BUG != READS_BEFORE_REPLAY);
         replayed.for_each(|command| out.commit(command.clone()));
         Self { setup: setup.clone(), log: disk.to_vec() }
@@ -98,9 +100,13 @@ impl<const BUG: u8> Protocol for Primary<BUG> {
     }
 }
 
+fn primary_scope() -> Scope {
+    Scope::default().without_permanent_failures()
+}
+
 /// Asserts that `checker` catches `P`, and returns the number of actions in the shrunk schedule.
 fn caught_by<P: Protocol>(checker: &str) -> usize {
-    let failure = check::<P>(0..100).expect_err(checker);
+    let failure = sweep_with::<P>(0..100, primary_scope()).expect_err(checker);
     assert_eq!(failure.violation.checker, checker, "{failure}");
     let context = if checker == "own assertions" { " panics at " } else { "; the voters are 1" };
     assert!(failure.violation.says.contains(context), "{failure}");
@@ -117,11 +123,22 @@ fn caught_by<P: Protocol>(checker: &str) -> usize {
 
 #[test]
 fn summary_names_what_a_protocol_lacks() {
-    let summary = sweep::<Primary<CORRECT>>(0..20).unwrap_or_else(|failure| panic!("{failure}"));
-    let text = summary.to_string();
+    let summary = sweep_with::<Primary<REFUSES_TO_BE_ALONE>>(0..60, primary_scope());
+    let text = summary.unwrap_or_else(|failure| panic!("{failure}")).to_string();
     let untested =
         text.lines().filter_map(|line| line.strip_prefix("not tested: ")?.split(',').next());
-    assert_eq!(untested.collect::<Vec<_>>(), ["snapshots", "campaigns at a chosen time"]);
+    let expected = [
+        "reads",
+        "snapshots",
+        "campaigns at a chosen time",
+        "progress without a minority",
+        "a sole member",
+    ];
+    assert_eq!(untested.collect::<Vec<_>>(), expected);
+
+    // The refusal fails a sweep that asks for a sole member.
+    let failure = sweep_with::<Primary<REFUSES_TO_BE_ALONE>>(0..1, primary_scope().with_members(1));
+    assert_eq!(failure.unwrap_err().violation.checker, "own assertions");
 }
 
 #[test]
@@ -382,6 +399,29 @@ fn message_at_the_end_of_a_pause_follows_the_deferred_ones() {
         at 198ms put value=2 via=1";
     let outcome = protocol::run::<Counter>(schedule, Tracing::Kept).unwrap();
     assert!(outcome.trace.text().contains("number 2"), "{:?}", outcome.violation);
+}
+
+#[test]
+fn redelivery_brings_the_messages_of_its_period_even_if_they_were_lost() {
+    let run = |period| {
+        let schedule = format!(
+            "holm-schedule 5
+            set members 2
+            set recovery_timeout 0s
+            at 0s partition a=1 b=2 for=1s
+            at 100ms put value=1 via=1
+            at 200ms put value=2 via=1
+            at 300ms put value=3 via=1
+            at 500ms redeliver from=1 to=2 {period}"
+        );
+        protocol::run::<Counter>(&schedule, Tracing::Kept).unwrap().trace.text()
+    };
+
+    let trace = run("age=400ms period=200ms");
+    assert!(trace.contains("number 2") && !trace.contains("number 3"), "{trace}");
+
+    let trace = run("age=399ms period=99ms");
+    assert!(trace.contains("UNEXPECTED schedule: line 8: `redeliver"), "{trace}");
 }
 
 /// A protocol whose members count their messages, and send `RESPONSES` responses to each.

@@ -40,3 +40,24 @@ fn only_what_the_failure_needs_remains() {
         at 0s snapshot member=3";
     assert_eq!(shrink(&run, &plan, 500).unwrap().plan, Plan::parse(expected).unwrap());
 }
+
+/// As in a program with timers of its own, only the actions after the last `kill` can go singly.
+#[test]
+fn end_and_whole_kinds_go_within_few_tries() {
+    let line =
+        |i: usize| format!("at {i}s {} member=1 for=1ms\n", ["kill", "pause", "stall"][i % 3]);
+    let plan = Plan::parse(&format!("holm-schedule 5\n{}", (0..90).map(line).collect::<String>()));
+    let plan = plan.unwrap();
+
+    let passed = run_plan(Plan::parse("holm-schedule 5").unwrap(), Tracing::Off);
+    let run = |plan: Plan| {
+        let count =
+            |keyword| plan.steps.iter().filter(|it| it.1.action.keyword() == keyword).count();
+        let needed = plan.steps.iter().filter(|(time, _)| *time <= 57_000_000).count();
+        let fails = count("kill") >= 20 && [20, 39, 58].contains(&needed);
+        let violation = fails.then(|| Violation { checker: "test", says: String::new() });
+        Outcome { violation, micros: u64::MAX, ..passed.clone() }
+    };
+
+    assert_eq!(shrink(&run, &plan, 15).unwrap().plan.steps.len(), 20);
+}

@@ -75,7 +75,7 @@ fn trace_text_is_escaped() {
     for mark in ["<script", "</script", "<!--", "<b>"] {
         assert_eq!(page.matches(mark).count(), plain.matches(mark).count(), "{mark}");
     }
-    let title = "<title>holm-sim, &lt;b&gt; simulator, seed 18446744073709551615</title>";
+    let title = "<title>holm-sim, &lt;b&gt; simulator</title>";
     assert!(page.contains(title));
 }
 
@@ -156,7 +156,7 @@ fn sim(arguments: &[&str]) -> std::process::Output {
 #[test]
 fn seed_schedule_and_trace_give_same_page() {
     let json = String::from_utf8(sim(&["trace", "--json", "--seed", "3"]).stdout).expect("a text");
-    let seed = page(&json).expect("a trace");
+    let expected = page(&json).expect("a trace");
     let schedule = holm_sim::AnySchedule::core(3, Mode::Within).text();
     std::fs::write(scratch::directory().join("three.schedule"), schedule).expect("written");
     std::fs::write(scratch::directory().join("three.jsonl"), json).expect("written");
@@ -169,7 +169,10 @@ fn seed_schedule_and_trace_give_same_page() {
         assert!(done.status.success(), "{done:?}");
         let written =
             std::fs::read_to_string(scratch::directory().join(out)).expect("the item exists");
-        assert!(written == seed, "{out}");
+
+        // Only the page of a seed names it, because a file may have been edited.
+        assert_eq!(written.contains(", seed 3</h1>"), out == "seed-3.html");
+        assert!(written.replace("simulator, seed 3<", "simulator<") == expected, "{out}");
     }
     let complete = trace(3);
     let half = &complete[..700];

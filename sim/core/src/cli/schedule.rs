@@ -3,8 +3,8 @@
 use super::progress::ShrinkDisplay;
 use super::{ScheduleSource, Simulator};
 use crate::common::schedule::file::ScheduleFile;
-use crate::common::schedule::{deviation, expectation};
 use crate::legacy::interface_note;
+use crate::trace::blames_schedule;
 use crate::{Shrunk, Tracing};
 use std::path::Path;
 
@@ -76,7 +76,7 @@ pub(super) fn shrink<S: Simulator>(
 /// # Errors
 /// Fails if one of the schedule's own lines has ended it.
 pub fn require_shrinkable(violation: &crate::Violation) -> Result<(), String> {
-    if [deviation::CHECKER, expectation::CHECKER].contains(&violation.checker) {
+    if blames_schedule(violation.checker) {
         return Err(format!(
             "only a violation can be shrunk, but a line of the schedule fails first; correct or \
              remove it: {}",

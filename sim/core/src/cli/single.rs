@@ -5,9 +5,8 @@ use super::{CommandResult, Form, ScheduleSource, Simulator, compare_traces};
 use crate::common::schedule::file::ScheduleFile;
 use crate::common::schedule::shrink::Shrunk;
 use crate::common::schedule::text::format_name;
-use crate::common::schedule::{deviation, expectation};
-use crate::trace::Trace;
-use crate::view::page;
+use crate::trace::{Trace, blames_schedule};
+use crate::view::page_with_origin;
 use crate::{Outcome, Tracing};
 use std::fmt::Display;
 use std::io::{ErrorKind, Write};
@@ -51,11 +50,7 @@ fn report_deviations(outcome: &Outcome) -> CommandResult {
         eprintln!("{warning}");
     }
     match &outcome.violation {
-        Some(violation)
-            if [deviation::CHECKER, expectation::CHECKER].contains(&violation.checker) =>
-        {
-            Err(violation.says.clone())
-        }
+        Some(violation) if blames_schedule(violation.checker) => Err(violation.says.clone()),
         _ => Ok(ExitCode::SUCCESS),
     }
 }
@@ -171,7 +166,8 @@ pub(super) fn view(
         None => format!("seed-{}", source.seed.unwrap_or(0)).into(),
     };
 
-    let page = page(&trace).map_err(|error| {
+    let origin = source.seed.filter(|_| source.file.is_none()).map(|seed| format!("seed {seed}"));
+    let page = page_with_origin(&trace, origin.as_deref()).map_err(|error| {
         let file = source.file.as_deref().unwrap_or(Path::new("the trace"));
         format!("{}, {error}", file.display())
     })?;

@@ -60,6 +60,9 @@ impl Simulation {
         if self.faults_ended {
             return Some(deviation::AFTER_FAULTS_END);
         }
+        if matches!(action, Action::Redeliver { .. }) {
+            return Some(deviation::NEEDS_BLACK_BOX);
+        }
         if matches!(action, Action::IsolateLeader { .. }) && self.leader().is_none() {
             return Some(deviation::NO_LEADER);
         }

@@ -15,7 +15,7 @@ use crate::common::schedule::settings::AnySettings;
 use crate::common::schedule::{Site, step, summarize};
 use crate::{Outcome, Schedule, ShrinkProgress, Shrunk, TextError, shrink_with_progress};
 pub use action::{Action, Members, Recipient};
-pub use settings::{Fidelity, Latency, SEED_MAX, Settings, Variation};
+pub use settings::{Fidelity, Latency, Minority, SEED_MAX, Settings, Variation};
 
 pub type Step = step::Step<Action>;
 
@@ -123,7 +123,7 @@ impl ScheduleFile for Plan {
 impl Schedule for Plan {
     type Happening = Step;
     const CALM: &'static [&'static str] =
-        &["loss", "duplicates", "reorders", "latency", "keep_down"];
+        &["loss", "duplicates", "reorders", "latency", "keep_down", "idle", "minority"];
 
     fn happenings(&mut self) -> &mut Vec<(u64, Step)> {
         &mut self.steps
@@ -161,6 +161,10 @@ impl Schedule for Plan {
         plan.links.retain(|link| link.from <= members && link.to <= members);
         plan.steps.retain(|(_, Step { action, .. })| !action.involves_member_above(members));
         Some(plan)
+    }
+
+    fn kind(step: &Step) -> &'static str {
+        step.action.keyword()
     }
 
     fn lasting(step: &Step) -> Option<u64> {

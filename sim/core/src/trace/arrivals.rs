@@ -74,7 +74,9 @@ impl Arrivals {
             Unhandled::Misdirected => "it is for another incarnation of its receiver",
             Unhandled::NonMember => "its sender is not in the receiver's configuration",
             Unhandled::Impossible => "no correct member sends it",
-            Unhandled::RolledBack => "its receiver knows that one of their disks was reverted",
+            Unhandled::RolledBack => {
+                "one of the two contradicts its own past, as if its disk were old"
+            }
             Unhandled::Diverged => "its receiver has another history",
             Unhandled::NotConnected => "its receiver has no connection to the sender",
             Unhandled::Unverified => "its receiver has yet to compare their histories",

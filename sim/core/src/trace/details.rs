@@ -20,6 +20,8 @@ pub(super) struct DetailedLine<'a> {
     pub(super) line: &'a Line,
     #[serde(flatten)]
     pub(super) provenance: Option<ProvenanceKeys<'a>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) program: Option<&'a String>,
     #[serde(flatten)]
     pub(super) voting: Option<&'a Voting>,
     /// The words of the step that begins or ends, as in a schedule.
@@ -31,9 +33,13 @@ impl Trace {
     pub(super) fn detailed_lines(&self) -> impl Iterator<Item = DetailedLine<'_>> {
         let mut votings = self.votings.iter();
         self.lines().iter().map(move |line| {
-            let mut detailed = DetailedLine { line, provenance: None, voting: None, step: None };
+            let mut detailed =
+                DetailedLine { line, provenance: None, program: None, voting: None, step: None };
             match &line.what {
-                TraceEvent::Holm { .. } => detailed.provenance = Some(self.provenance.keys()),
+                TraceEvent::Holm { .. } => {
+                    detailed.provenance = Some(self.provenance.keys());
+                    detailed.program = self.program.as_ref();
+                }
                 TraceEvent::Member(_) => detailed.voting = votings.next(),
                 TraceEvent::Begin { n, .. } | TraceEvent::End { n, .. } => {
                     detailed.step = self.steps.get(n)

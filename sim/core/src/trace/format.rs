@@ -15,7 +15,9 @@ the rest     a member's state: role, term, leader, log (start, last], durable, c
              a message: its number, kind, sender > receiver, term, content";
 
 /// Formats one event as a line of text: time, actor, verb and details.
-pub(super) fn line(DetailedLine { line, provenance, voting, step }: DetailedLine<'_>) -> String {
+pub(super) fn line(
+    DetailedLine { line, provenance, voting, step, .. }: DetailedLine<'_>,
+) -> String {
     let (actor, verb, mut details) = columns(&line.what);
     if let TraceEvent::Begin { n, .. } | TraceEvent::End { n, .. } = &line.what
         && let Some(step) = step

@@ -111,10 +111,11 @@ const KINDS: &[(&str, &[(&str, ValueType)])] = &[
 ];
 
 /// The keys that a line may lack, each after its kind.
-const OPTIONAL_KEYS: [(&str, &str, ValueType); 10] = [
+const OPTIONAL_KEYS: [(&str, &str, ValueType); 11] = [
     ("holm", "holm", Text),
     ("holm", "commit", Text),
     ("holm", "mutation", Text),
+    ("holm", "program", Text),
     ("sent", "via", Members),
     ("member", "vote", Number),
     ("member", "voters", Members),

@@ -5,7 +5,7 @@
  * The fields of each kind of trace line, as in `TraceEvent` in `trace.rs`.
  * @typedef {object} Events
  * @property {{ world: string, members: { node: number, island: number }[], links: number[][],
- *   faults_end: number, holm?: string, commit?: string, mutation?: string }} holm
+ *   faults_end: number, holm?: string, commit?: string, mutation?: string, program?: string }} holm
  * @property {{ id: number, kind: string, from: number, to: number, term: number, via?: number[],
  *   due: number, says: string }} sent
  * @property {{ id: number }} delivered
@@ -280,6 +280,13 @@ export function membership(node, cluster) {
 export const known = { keys: true, logs: true, durability: true };
 
 /**
+ * Returns whether a violation is that of a line in the schedule, and not of a rule.
+ * @param {Line} line
+ */
+export const blamesSchedule = (line) =>
+  line.e === "violation" && ["expectation", "schedule"].includes(line.checker);
+
+/**
  * Formats a trace line as text.
  * @param {Line} line
  */
@@ -339,7 +346,7 @@ export function describe(line) {
     case "phase":
       return `the ${line.phase} phase begins`;
     case "violation": {
-      const label = line.checker === "expectation" ? "UNEXPECTED" : "BROKEN";
+      const label = blamesSchedule(line) ? "UNEXPECTED" : "BROKEN";
       return `${label}: ${line.checker}: ${line.says}`;
     }
     default:

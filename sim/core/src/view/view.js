@@ -2,7 +2,9 @@
 // inserted as text, never as markup.
 
 import { put, Ring } from "../../../../node/picture/src/picture.js";
+import { Harm, termAt } from "./harm.js";
 import {
+  blamesSchedule,
   describe,
   describeConfiguration,
   describeState,
@@ -16,6 +18,8 @@ import { Timeline } from "./timeline.js";
 
 /** The number of log columns shown. */
 const COLUMNS = 28;
+/** The number of columns before a lost entry, if the logs have outgrown it. */
+const LOST_COLUMN = 3;
 /** The number of lines shown before and after the current one. */
 const LINES_AROUND = 9;
 /** Playback speed, in simulated microseconds per second. */
@@ -46,7 +50,7 @@ const KINDS = {
 };
 /** The number of active faults or requests that are listed. */
 const LISTED_MAX = 40;
-/** How long after the faults the page of a stuck protocol opens, before its logs have grown. */
+/** How long into its last phase the page of a stuck protocol opens, before its logs have grown. */
 const STUCK_MICROS = 1_000_000;
 
 /** @param {string} id */
@@ -55,6 +59,18 @@ const slider = /** @type {HTMLInputElement} */ (byId("slider"));
 const speedMenu = /** @type {HTMLSelectElement} */ (byId("speed"));
 /** @param {number} t */
 const seconds = (t) => (t / 1e6).toFixed(6);
+
+/**
+ * Shows a message in an element, with its parts between backticks as code.
+ * @param {HTMLElement} element
+ * @param {string} message
+ */
+function showMessage(element, message) {
+  const parts = message.split(/`(.*?)`/).map((part, i) => {
+    return i % 2 ? Object.assign(document.createElement("code"), { textContent: part }) : part;
+  });
+  element.replaceChildren(...parts);
+}
 
 /** The cluster diagram: islands, links, members and messages in flight. */
 class Diagram {
@@ -181,10 +197,16 @@ class Diagram {
 
 /** The log of each member, in aligned columns. */
 class Logs {
-  /** @param {TraceIndex} index */
-  constructor(index) {
+  /**
+   * @param {TraceIndex} index
+   * @param {Harm} harm
+   */
+  constructor(index, harm) {
     this.box = byId("logs");
     this.head = this.row("");
+    this.lost = new Map(harm.lost.map((entry) => [entry.index, entry]));
+    this.lostRow = this.lost.size ? this.row("log-lost") : null;
+    this.lostRow?.label.append("committed, and lost later");
     this.rows = new Map(index.header.members.map(({ node }) => [node, this.row(`log-${node}`)]));
   }
 
@@ -203,11 +225,16 @@ class Logs {
   draw(cluster) {
     const running = [...cluster.members.values()].filter((line) => line.e === "member");
     const last = Math.max(COLUMNS, ...running.map((line) => line.last));
-    const first = last - COLUMNS + 1;
+    const [firstLost = Infinity] = this.lost.keys();
+    const first = Math.min(last - COLUMNS + 1, Math.max(1, firstLost - LOST_COLUMN));
     if (this.head.drawn[0] !== first) {
       this.head.drawn = [first];
       const heads = this.columns(first).map((position) => this.cell(position, "cell head"));
       this.head.entries.replaceChildren(...heads);
+
+      const lost = this.columns(first).map((index) => this.lost.get(index)?.term);
+      const cells = lost.map((term) => this.cell(term ?? "", term ? "cell lost" : "cell none"));
+      this.lostRow?.entries.replaceChildren(...cells);
     }
     for (const [node, row] of this.rows) {
       const now = [cluster.members.get(node), cluster.terms.get(node), first, cluster.configured];
@@ -253,7 +280,7 @@ class Logs {
       position === line.commit ? " commit-line" : position === line.durable ? " durable-line" : "";
     if (position > line.last) return this.cell("", "cell none");
     if (position <= line.start) return this.cell("s", `cell compacted${boundary}`);
-    const term = terms.findLast(([from]) => from <= position)?.[1] ?? line.last_term;
+    const term = termAt(terms, position) ?? line.last_term;
     const progress =
       position <= line.applied
         ? " applied"
@@ -290,7 +317,11 @@ class View {
   constructor(lines, classes) {
     this.index = new TraceIndex(lines);
     this.diagram = new Diagram(this.index);
-    this.logs = new Logs(this.index);
+    const { violation, header } = this.index;
+    const isBroken = violation && !blamesSchedule(violation.line);
+    const hasOneHistory = ["protocol", "core"].includes(header.world);
+    this.harm = new Harm(isBroken && hasOneHistory ? lines : []);
+    this.logs = new Logs(this.index, this.harm);
     this.timeline = new Timeline(this.index, classes, (t) => this.seek(t));
     this.position = -1;
     this.speed = 2;
@@ -302,46 +333,77 @@ class View {
     if (this.index.header.world === "experiment" && lines[1]?.e === "note") {
       byId("scenario").textContent = lines[1].says;
     }
-    const { violation } = this.index;
-    byId("verdict").textContent = violation
-      ? describe(violation.line)
-      : "No invariant is violated.";
-    byId("verdict").className = violation ? "broken" : "passed";
-    byId("to-violation").hidden = !violation;
+    this.showVerdict();
 
-    const { holm, commit, mutation } = this.index.header;
-    if (holm) byId("build").textContent = `Holm ${holm}, commit ${commit}, mutation ${mutation}`;
+    const { holm, commit, mutation, program } = header;
+    const build = `Holm ${holm}, commit ${commit}`;
+    if (holm) {
+      byId("build").textContent = program
+        ? `simulated by ${build}`
+        : `${build}, mutation ${mutation}`;
+    }
 
     /** The position at which the page opens. */
     this.opening = lines.length - 1;
-    if (violation && this.index.header.world === "protocol") this.showCause(violation.line);
+    if (isBroken && header.world === "protocol") this.focusOnFaults(violation.line);
+    if (isBroken && (header.world === "protocol" || this.harm.lost.length)) this.showCause();
+  }
+
+  showVerdict() {
+    const line = this.index.violation?.line;
+    byId("to-violation").hidden = !line || blamesSchedule(line);
+    byId("harm").textContent = this.harm.describe();
+
+    let [state, text] = ["passed", "No invariant is violated."];
+    if (line) [state, text] = ["broken", describe(line)];
+    if (line && blamesSchedule(line)) {
+      [state, text] = ["stopped", `The schedule ends early, without a broken rule. ${text}`];
+    }
+    byId("verdict").className = state;
+    showMessage(byId("verdict"), text);
   }
 
   /**
-   * Shows what led to a protocol's violation. A shrunk schedule's actions often take only a moment.
+   * Zooms to what precedes a violation. A shrunk schedule's actions often take only a moment.
    * @param {Line} violation
    */
-  showCause(violation) {
-    const { lines, header, actions, major } = this.index;
+  focusOnFaults(violation) {
+    const { lines, actions, boundaries } = this.index;
+    const phase = boundaries.findLast(({ e }) => e === "phase");
     if (violation.e === "violation" && violation.checker === "liveness") {
-      this.opening = this.index.positionAt(header.faults_end + STUCK_MICROS);
+      this.opening = this.index.positionAt((phase?.t ?? 0) + STUCK_MICROS);
     }
 
     const end = lines[this.opening].t;
     const [firstAction] = actions.values();
     this.timeline.showRange(Math.min(firstAction?.from ?? 0, end), end);
+  }
+
+  /** Lists what led to the violation. */
+  showCause() {
+    const { lines, major } = this.index;
+    const remarks = this.harm.remarks();
 
     // Votes and requests explain most violations, although they are not major events.
     const majors = new Set(major);
-    const positions = [...lines.keys()].slice(0, this.opening + 1).filter((position) => {
+    const events = [...lines.keys()].slice(0, this.opening + 1).filter((position) => {
       const line = lines[position];
       const isVote = line.e === "sent" && line.kind === "voted";
       return majors.has(position) || isVote || line.e === "asks" || line.e === "answered";
     });
+    const positions = new Set([...events.slice(-LISTED_MAX), ...remarks.keys()]);
+
+    const items = [...positions]
+      .toSorted((a, b) => a - b)
+      .map((position) => {
+        const item = this.eventItem(position, remarks.get(position));
+        const button = document.createElement("button");
+        button.append(...item.childNodes);
+        item.append(button);
+        return item;
+      });
     byId("summary").hidden = false;
-    byId("summary-events").replaceChildren(
-      ...positions.slice(-LISTED_MAX).map((position) => this.eventItem(position)),
-    );
+    byId("summary-events").replaceChildren(...items);
   }
 
   listen() {
@@ -368,7 +430,8 @@ class View {
     if (event.target === speedMenu || event.ctrlKey || event.altKey || event.metaKey) return;
     /** @param {boolean} forward */
     const major = (forward) => this.index.nextMajorEvent(this.position, forward);
-    const { shiftKey } = event;
+    const { shiftKey, target } = event;
+    const usesSpace = target instanceof Element && target.matches("button, summary");
     /** @type {Record<string, (() => void) | undefined>} */
     const handlers = {
       ArrowLeft: () => this.show(shiftKey ? major(false) : this.position - 1),
@@ -380,7 +443,7 @@ class View {
       o: () => this.timeline.zoom(0.5),
       "+": () => this.setSpeed(this.speed + 1),
       "-": () => this.setSpeed(this.speed - 1),
-      " ": event.target instanceof HTMLButtonElement ? undefined : () => this.toggle(),
+      " ": usesSpace ? undefined : () => this.toggle(),
     };
     if (!Object.hasOwn(handlers, event.key) || !handlers[event.key]) return;
     event.preventDefault();
@@ -450,8 +513,9 @@ class View {
     this.diagram.draw(cluster, t, position, SPEEDS[this.speed]);
     slider.value = String(t);
     this.timeline.moveCursor(t);
+    const phase = cluster.phase && `${cluster.phase} phase, `;
     byId("clock").textContent =
-      `${seconds(t)} s, ${cluster.phase} phase, line ${position + 1} of ${this.index.lines.length}`;
+      `${seconds(t)} s, ${phase}line ${position + 1} of ${this.index.lines.length}`;
     document.body.dataset.line = String(position + 1);
     if (!moved) return;
     this.logs.draw(cluster);
@@ -492,12 +556,14 @@ class View {
   /**
    * Returns a list item that describes the line at `position`, and jumps to it on a click.
    * @param {number} position
+   * @param {string} [harm] What the line means for a lost entry, in place of its description.
    */
-  eventItem(position) {
+  eventItem(position, harm) {
     const line = this.index.lines[position];
     const item = document.createElement("li");
-    item.textContent = `${seconds(line.t)} ${describe(line)}`;
-    item.classList.toggle("violation", line.e === "violation");
+    item.textContent = `${seconds(line.t)} ${harm ?? describe(line)}`;
+    item.classList.toggle("violation", line.e === "violation" && !blamesSchedule(line));
+    item.classList.toggle("harm", Boolean(harm));
     item.classList.toggle("major", ["down", "begin", "end", "note", "phase"].includes(line.e));
     item.addEventListener("click", () => this.show(position));
     return item;

@@ -103,6 +103,7 @@ impl<P: Protocol> Cluster<P> {
             Action::Pause { member, .. } => self.machines[index_of_member(member)].paused += 1,
             Action::Stall { member, .. } => self.machines[index_of_member(member)].stalled += 1,
             Action::NoRelay { .. } => self.network.no_relay += 1,
+            Action::Redeliver { .. } => self.redeliver(action),
             _ => self.change_links(action, Phase::Begin),
         }
     }
@@ -153,7 +154,7 @@ impl<P: Protocol> Cluster<P> {
 
     /// Raises the limit on pending events by `count`, for events that a fault causes. They are no
     /// sign that messages multiply.
-    fn allow_pending_events(&mut self, count: usize) {
+    pub(super) fn allow_pending_events(&mut self, count: usize) {
         if let Some(limit) = &mut self.options.pending_events_max {
             *limit += count;
         }
@@ -205,7 +206,7 @@ impl<P: Protocol> Cluster<P> {
     }
 
     /// Stops a member's process. The first `kept` of its pending writes become durable.
-    fn crash(&mut self, member: usize, kept: u64) {
+    pub(super) fn crash(&mut self, member: usize, kept: u64) {
         let machine = &mut self.machines[member];
         machine.held_down += 1;
         let deferred = std::mem::take(&mut machine.deferred);

@@ -58,6 +58,9 @@ impl<P: Protocol> Cluster<P> {
         }
 
         match action.class() {
+            _ if matches!(action, Action::Redeliver { .. }) => {
+                self.find_late_messages(action).err()
+            }
             Class::Link if !matches!(action, Action::NoRelay { .. }) => {
                 let mut links = affected_links(action, &self.plan.islands).into_iter();
                 (!links.any(|(from, to)| self.network.has_link(from, to)))

@@ -4,27 +4,36 @@
 //! random time hardly ever hits. The nemesis therefore watches the members, and reacts to their
 //! [moments]. Its reactions are ordinary steps with a time, so the schedule replays without it.
 //!
+//! Other bugs need a chain of leaders, each of which leaves something behind. So the nemesis lets
+//! the cluster elect or commit between its reactions.
+//!
 //! Each seed uses its own few moments and faults (swarm testing: Groce and others, 2012).
 
 mod faults;
+mod late_messages;
 mod moments;
 mod settings;
 
 pub(in crate::protocol) use moments::Sign;
 
 use crate::common::random::Random;
-use crate::protocol::Protocol;
+use crate::protocol::{Protocol, Scope};
 use faults::{EXCLUSIONS, FAULTS, Fault};
 use holm_sim_core::core_sim::schedule::{Action, Plan};
+use late_messages::Sent;
 use moments::{KINDS, Kind, Moment, Watcher};
 use settings::{ALWAYS, TIMEOUT};
 use std::ops::RangeInclusive;
 
 const NEMESIS_STREAM: u64 = 21;
 /// The number of moments to which one seed reacts.
-const BUDGETS: RangeInclusive<u64> = 4..=64;
+const BUDGETS: RangeInclusive<u64> = 4..=63;
+/// The same for five members or more, among which a mistake needs more steps to do harm.
+const LONG_BUDGETS: RangeInclusive<u64> = 8..=63;
 /// The time for which a run continues after its last reaction, so that late messages arrive.
 const AFTERMATH: u64 = 2 * TIMEOUT;
+/// The longest wait for an election or a commit, after which the nemesis reacts anyway.
+const PATIENCE: u64 = 2 * TIMEOUT;
 
 /// What the nemesis wants done after an event.
 #[derive(Default)]
@@ -43,6 +52,8 @@ struct Rule {
     /// The probability of one or two of the `faults`.
     adds_faults: u64,
     faults: Vec<Fault>,
+    /// The probability that old messages arrive.
+    adds_late_messages: u64,
 }
 
 /// The other choices that one seed makes alike at every moment.
@@ -53,6 +64,10 @@ struct Habits {
     reboots: u64,
     /// The probability that it excludes the leader or the candidate.
     failovers: u64,
+    /// The probability that the excluded members still reach each other.
+    splits: u64,
+    /// The probability that an excluded leader gets commands at once.
+    stranded_writes: u64,
     /// The probability that the disk of a new leader, or of one of its followers, stalls.
     stalls: u64,
     /// The probability that a new leader gets requests at once.
@@ -61,6 +76,8 @@ struct Habits {
     snapshots: u64,
     /// The probability that a leader is re-elected after a restart, and meets its old messages.
     reelections: u64,
+    /// The reactions after which the nemesis waits for an election or a commit.
+    fruitless_max: u64,
     /// The most writes at one time.
     burst: u64,
     /// The mean times between two requests, and between two random moments.
@@ -74,6 +91,7 @@ pub(super) struct Nemesis {
     random: Random,
     members: u64,
     needs_ordered_links: bool,
+    omits_restarts: bool,
     round_trip: u64,
     duplicate_delay: u64,
     /// The time until which the nemesis only makes requests, and adds no fault.
@@ -83,7 +101,13 @@ pub(super) struct Nemesis {
     habits: Habits,
     /// The number of moments to which the nemesis may still react.
     budget: u64,
+    /// The same for late messages. Their responses are moments too, so they would multiply.
+    late_budget: u64,
+    /// The reactions since a member has last won or committed, and the time of the latest one.
+    fruitless: u64,
+    reacted_at: u64,
     watcher: Watcher,
+    sent: Vec<Sent>,
     /// The members outside the current quorum.
     excluded: Vec<u64>,
     next_request: u64,
@@ -95,24 +119,33 @@ pub(super) struct Nemesis {
 
 impl Nemesis {
     /// Returns the nemesis of a seed, and its plan, which has no steps yet.
-    pub(super) fn new<P: Protocol>(seed: u64) -> (Self, Plan) {
+    pub(super) fn new<P: Protocol>(seed: u64, scope: Scope) -> (Self, Plan) {
         let mut random = Random::new(seed, NEMESIS_STREAM);
-        let mut plan = settings::draw_plan::<P>(seed, &mut random);
-        let budget = random.logarithmic(BUDGETS);
+        let mut plan = settings::draw_plan::<P>(seed, scope, &mut random);
+        let budget =
+            random.logarithmic(if plan.settings.members < 5 { BUDGETS } else { LONG_BUDGETS });
         plan.settings.faults_end = 2 * AFTERMATH + budget * TIMEOUT;
 
-        let changes_quorums = !random.one_in(4);
+        let changes_quorums = !random.one_in(6);
+        let redelivers = !random.one_in(4) && !P::NEEDS_ORDERED_LINKS;
         let round_trip = settings::round_trip(&plan.settings);
         let mut nemesis = Self {
             members: plan.settings.members,
             needs_ordered_links: P::NEEDS_ORDERED_LINKS,
+            omits_restarts: scope.omits_restarts,
             round_trip,
             duplicate_delay: plan.settings.duplicate_delay,
             calm_until: 0,
-            rules: KINDS.map(|kind| Rule::draw(kind, changes_quorums, &mut random)).into(),
+            rules: KINDS
+                .map(|kind| Rule::draw(kind, changes_quorums, redelivers, &mut random))
+                .into(),
             habits: Habits::draw(changes_quorums, round_trip, &mut random),
             budget,
+            late_budget: 2 * budget,
+            fruitless: 0,
+            reacted_at: 0,
             watcher: Watcher::default(),
+            sent: Vec::new(),
             excluded: Vec::new(),
             next_request: 0,
             next_random: TIMEOUT,
@@ -147,6 +180,8 @@ impl Nemesis {
             self.add_requests(moment, leaders);
             self.apply_rule(moment, leaders);
         }
+
+        self.remember_messages(signs);
         std::mem::take(&mut self.reaction)
     }
 
@@ -216,7 +251,14 @@ impl Nemesis {
             return;
         }
 
-        let may_reelect = moment.kind == Kind::Commits && !self.needs_ordered_links;
+        let adds_late_messages = self.rules[moment.kind as usize].adds_late_messages;
+        if self.budget > 0 && self.late_budget > 0 && self.random.happens(adds_late_messages) {
+            self.late_budget -= 1;
+            self.add_late_messages(moment);
+        }
+
+        let may_reelect =
+            moment.kind == Kind::Commits && !self.needs_ordered_links && !self.omits_restarts;
         if may_reelect && self.budget > 0 && self.random.happens(self.habits.reelections) {
             return self.reelect(moment.member);
         }
@@ -226,6 +268,14 @@ impl Nemesis {
             let any = self.random.pick(&self.quorum());
             let member = self.random.pick(&[moment.member, any]);
             self.add_random_fault(Fault::Stall, member);
+        }
+
+        // Faults that follow each other without an election or a commit make no chain.
+        if matches!(moment.kind, Kind::Wins | Kind::Commits) {
+            self.fruitless = 0;
+        }
+        if self.fruitless >= self.habits.fruitless_max && self.now < self.reacted_at + PATIENCE {
+            return;
         }
 
         // An excluded member's moments, such as its vain campaigns, affect no quorum.
@@ -248,6 +298,8 @@ impl Nemesis {
             }
         }
 
+        self.fruitless += 1;
+        self.reacted_at = self.now;
         self.budget -= 1;
         if self.budget == 0 {
             self.reaction.faults_end = Some(self.now + AFTERMATH);
@@ -262,7 +314,7 @@ impl Nemesis {
 }
 
 impl Rule {
-    fn draw(kind: Kind, changes_quorums: bool, random: &mut Random) -> Self {
+    fn draw(kind: Kind, changes_quorums: bool, redelivers: bool, random: &mut Random) -> Self {
         // Frequent moments would use up the budget before anything else has happened.
         let percentages: &[u64] = match kind {
             Kind::Acknowledges | Kind::Campaigns | Kind::Restarts => &[0, 0, 0, 10, 30],
@@ -281,6 +333,7 @@ impl Rule {
             changes_quorum: probability(!changes_quorums),
             adds_faults: probability(is_spared),
             faults,
+            adds_late_messages: probability(!redelivers),
         }
     }
 }
@@ -292,12 +345,15 @@ impl Habits {
             exclusions: (0..count).map(|_| random.pick(&EXCLUSIONS)).collect(),
             reboots: random.pick(&[0, 0, ALWAYS / 3, ALWAYS]),
             failovers: random.pick(&[ALWAYS / 2, ALWAYS * 9 / 10]),
+            splits: random.pick(&[0, ALWAYS / 2, ALWAYS]),
+            stranded_writes: random.pick(&[0, ALWAYS / 2, ALWAYS]),
             stalls: random.pick(&[0, 0, 0, ALWAYS / 2]),
             early_requests: random.pick(&[0, ALWAYS / 2, ALWAYS, ALWAYS]),
             snapshots: random.pick(&[0, 0, ALWAYS / 5, ALWAYS]),
             reelections: if random.one_in(16) { ALWAYS / 2 } else { 0 },
+            fruitless_max: random.pick(&[1, 1, 1, 2, 4]),
             burst: random.pick(&[1, 2, 3, 6]),
-            request_gap: random.pick(&[2 * round_trip, TIMEOUT]),
+            request_gap: random.pick(&[2 * round_trip, TIMEOUT, 4 * TIMEOUT]),
             random_gap: random.pick(&[6 * round_trip, TIMEOUT, 2 * TIMEOUT]),
             is_impatient: random.one_in(2) || (changes_quorums && !random.one_in(4)),
         }

@@ -64,11 +64,6 @@ impl Observer {
         self.log.len() as u64
     }
 
-    /// Returns the id of a member that has committed at most `commits` commands.
-    pub(super) fn member_without_more_than(&self, commits: u64) -> Option<usize> {
-        self.positions.iter().position(|count| *count as u64 <= commits).map(|member| member + 1)
-    }
-
     /// Returns the number of commands in a member's state.
     pub(super) fn position(&self, member: usize) -> usize {
         self.positions[member]
@@ -190,18 +185,22 @@ impl Observer {
 
     /// Checks that the command with this number belongs at this index of the log.
     fn check_position(&self, member: usize, number: usize, index: usize) -> Result<(), Violation> {
-        let commit =
-            || format!("member {} commits command {number} at position {}", member + 1, index + 1);
+        let commit = || format!("member {} commits command {number}", member + 1);
 
         match (self.log.get(index), self.attempts[number].position) {
             (Some((expected, first)), _) if *expected != number => {
                 let first = first + 1;
-                let says =
-                    format!("{}, where member {first} has committed command {expected}", commit());
+                let says = format!(
+                    "{} in place of command {expected}, which member {first} has committed at \
+                     position {} among the commands",
+                    commit(),
+                    index + 1
+                );
                 Err(self.violation("agreement", &says))
             }
             (None, Some(earlier)) => {
-                let says = format!("{}, although it is already at position {earlier}", commit());
+                let says =
+                    format!("{} again, although it is already at position {earlier}", commit());
                 Err(self.violation("validity", &says))
             }
             _ => Ok(()),

@@ -1,6 +1,8 @@
 //! Runs a schedule on a cluster of any protocol: its steps and expectations, and then the check
 //! that the cluster recovers.
 
+mod liveness;
+
 use super::nemesis::Nemesis;
 use super::{Cluster, Options, split_off_repetitions};
 use crate::common::coverage::Coverage;
@@ -8,16 +10,14 @@ use crate::common::outcome::{Outcome, Tracing, catch_panic};
 use crate::common::schedule::deviation::{self, Deviations};
 use crate::common::schedule::expectation::{Actual, DOWN, Expectation, Key, MemberStates};
 use crate::common::schedule::step::{LEADER, Naming, Roles};
-use crate::common::units::SECOND;
 use crate::common::violation::Violation;
-use crate::protocol::Protocol;
+use crate::protocol::summary::EventName;
+use crate::protocol::{Protocol, Scope};
 use crate::trace::{Place, Trace, TraceEvent, VERSION};
 use holm_sim_core::core_sim::network::index_of_member;
 use holm_sim_core::core_sim::schedule::{Action, Class, Plan, Step};
 use std::collections::BTreeMap;
 
-/// The pause between two commands of the liveness phase, in microseconds.
-const PROBE_MICROS: u64 = 100_000;
 /// The commands of a schedule cycle through this many sizes, from the smallest one.
 const COMMAND_SIZES: u64 = 5;
 const COMMAND_BYTES_STEP: u64 = 4;
@@ -27,15 +27,6 @@ const PENDING_EVENTS_MAX: usize = 20_000;
 
 const NEEDS_HOLM: &str = "only Holm's own simulator has that; remove it";
 
-/// The names under which a run's coverage counts the optional parts of a protocol.
-pub(crate) struct EventName;
-
-impl EventName {
-    pub(crate) const READS: &str = "reads served";
-    pub(crate) const SNAPSHOTS: &str = "snapshots taken";
-    pub(crate) const CAMPAIGNS: &str = "campaigns begun";
-}
-
 /// Runs a plan.
 pub(crate) fn run<P: Protocol>(plan: Plan, tracing: Tracing) -> Outcome {
     let (outcome, _) = Run::<P>::new(plan, tracing, None).run();
@@ -44,8 +35,8 @@ pub(crate) fn run<P: Protocol>(plan: Plan, tracing: Tracing) -> Outcome {
 
 /// Runs a seed, whose faults follow what the members do. Also returns them as a plan, for which
 /// [`run`] gives the same outcome.
-pub(crate) fn explore<P: Protocol>(seed: u64) -> (Outcome, Plan) {
-    let (nemesis, plan) = Nemesis::new::<P>(seed);
+pub(crate) fn explore<P: Protocol>(seed: u64, scope: Scope) -> (Outcome, Plan) {
+    let (nemesis, plan) = Nemesis::new::<P>(seed, scope);
     Run::<P>::new(plan, Tracing::Off, Some(nemesis)).run()
 }
 
@@ -85,8 +76,11 @@ impl<P: Protocol> Run<P> {
         };
         let mut cluster = Cluster::new(Plan { steps: Vec::new(), ..plan.clone() }, options);
         cluster.signs = nemesis.is_some().then(Vec::new);
+        let redelivers = |(_, step): &(u64, Step)| matches!(step.action, Action::Redeliver { .. });
+        cluster.sent = (nemesis.is_some() || plan.steps.iter().any(redelivers)).then(Vec::new);
         if tracing == Tracing::Kept {
             cluster.trace = Trace::recording();
+            cluster.trace.program = Some(P::NAME.to_owned());
         }
 
         let mut run = Self {
@@ -139,6 +133,7 @@ impl<P: Protocol> Run<P> {
             self.check_liveness()
         });
 
+        self.count_cluster();
         let Cluster { mut trace, observer, now, scheduled, .. } = self.cluster;
         let violation = result.flatten().err();
         if let Some(Violation { checker, says }) = &violation {
@@ -163,6 +158,20 @@ impl<P: Protocol> Run<P> {
             trace,
         };
         (outcome, self.plan)
+    }
+
+    /// Counts what the summary of a sweep needs to know about the members.
+    fn count_cluster(&mut self) {
+        let machines = &self.cluster.machines;
+        for (has_occurred, event) in [
+            (machines.len() == 1, EventName::SOLE_MEMBER),
+            (machines.len() >= 5, EventName::FIVE_MEMBERS),
+            (machines.iter().any(|machine| machine.starts > 1), EventName::RESTARTS),
+        ] {
+            if has_occurred {
+                self.coverage.count_event(event);
+            }
+        }
     }
 
     /// Fails if an exact plan has members that don't vote, which a protocol can't be told.
@@ -420,33 +429,6 @@ impl<P: Protocol> Run<P> {
             self.coverage.count_event(EventName::CAMPAIGNS);
         }
         Ok(obstacle)
-    }
-
-    /// Ends the faults, and proposes commands until all members have committed a new one. Fails if
-    /// that takes longer than the plan's `recovery_timeout`.
-    fn check_liveness(&mut self) -> Result<(), Violation> {
-        let start = self.cluster.now;
-        self.cluster.signs = None;
-        self.cluster.trace.record(start, || TraceEvent::Phase { phase: "liveness" });
-        self.cluster.end_faults()?;
-
-        let commits_before = self.cluster.observer.commits();
-        let timeout = self.plan.settings.recovery_timeout;
-        while let Some(member) = self.cluster.observer.member_without_more_than(commits_before) {
-            if self.cluster.now - start > timeout {
-                let seconds = timeout / SECOND;
-                let says = format!("member {member} has committed no new command in {seconds} s");
-                return Err(self.cluster.observer.violation("liveness", &says));
-            }
-
-            // A command of the minimum size, for whichever member leads.
-            self.cluster.propose(None, 0)?;
-            let next_probe = self.cluster.now + PROBE_MICROS;
-            while self.cluster.run_next(next_probe)? {
-                self.record_responses();
-            }
-        }
-        Ok(())
     }
 }
 

@@ -143,7 +143,7 @@ impl<P: Protocol> Cluster<P> {
         }
     }
 
-    fn trace_sent(&mut self, envelope: &Envelope<P::Message>) {
+    pub(super) fn trace_sent(&mut self, envelope: &Envelope<P::Message>) {
         let Envelope { line, from, to, .. } = *envelope;
         self.trace.record(self.now, || {
             let (kind, term, says) = Self::trace_frame(&envelope.frame);

@@ -12,7 +12,7 @@ use std::collections::BTreeSet;
 use std::fmt::Display;
 
 /// The checker that fails at a deviation.
-pub const CHECKER: &str = "schedule";
+pub const CHECKER: &str = crate::trace::DEVIATION_CHECKER;
 /// The coverage event that counts the steps with a deviation.
 pub const DEVIATIONS: &str = "steps not as written";
 
@@ -30,6 +30,7 @@ pub const DISK_LATENCY_MAX: u64 = 10_000_000;
 // The reasons that several simulators give.
 pub const NO_LEADER: &str = "there is no leader";
 pub const NO_LINK: &str = "there is no such link";
+pub const NEEDS_BLACK_BOX: &str = "it needs a schedule that runs with `--black-box` or a program";
 pub const NOT_RUNNING: &str = "the member is down or paused";
 pub const NOT_TOLERATED: &str = "the cluster might not survive it";
 pub const NOT_TRIGGERED: &str = "the disk did not perform the operation that it waits for";

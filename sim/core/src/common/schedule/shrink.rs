@@ -4,8 +4,12 @@
 //! settings, shortens the remaining faults and moves actions closer together. It keeps a change
 //! only if the same checker still fails. When no change succeeds, it also tries each candidate with
 //! other seeds. The [`Schedule`] trait makes it work for all simulators.
+//!
+//! A removed action changes all that follows it, so that later actions may miss their moments.
+//! Shrinking therefore works from the end of the schedule to its start.
 
 use crate::common::outcome::Outcome;
+use std::collections::BTreeSet;
 
 /// The operations that the shrinker needs on a simulator's schedule.
 pub trait Schedule: Clone + PartialEq {
@@ -38,6 +42,11 @@ pub trait Schedule: Clone + PartialEq {
     /// Returns a copy that keeps only the members up to this number, or `None` if that schedule
     /// would be invalid.
     fn without_members_above(&self, members: u64) -> Option<Self>;
+    /// Returns a name that similar actions share. The shrinker tries to remove them together.
+    #[doc(hidden)]
+    fn kind(_action: &Self::Happening) -> &'static str {
+        ""
+    }
     /// Returns the duration of an action in microseconds, if it has one.
     fn lasting(action: &Self::Happening) -> Option<u64>;
     /// Returns a copy of an action with another duration, in microseconds.
@@ -116,6 +125,8 @@ pub fn shrink_with_progress<P: Schedule>(
     loop {
         let before = plan.clone();
         shrinker.truncate(&mut plan, outcome.micros);
+        shrinker.remove_end(&mut plan);
+        shrinker.remove_kinds(&mut plan);
         shrinker.remove_actions(&mut plan);
         shrinker.remove_members(&mut plan);
         shrinker.disable_settings(&mut plan);
@@ -193,20 +204,44 @@ impl<P: Schedule> Shrinker<'_, P> {
         }
     }
 
+    /// Searches by bisection for the first action at which the faults can end.
+    fn remove_end(&mut self, plan: &mut P) {
+        let mut needed = 0;
+        while needed < plan.happenings().len() {
+            let kept = needed.midpoint(plan.happenings().len());
+            let is_removed = self.try_change(plan, |plan| {
+                let (time, _) = plan.happenings()[kept];
+                plan.happenings().truncate(kept);
+                if let Some(end) = plan.value(FAULTS_END) {
+                    *end = time.saturating_add(1).min(*end);
+                }
+            });
+            if !is_removed {
+                needed = kept + 1;
+            }
+        }
+    }
+
+    /// Tries to remove all actions of one [kind](Schedule::kind) at a time.
+    fn remove_kinds(&mut self, plan: &mut P) {
+        let kinds: BTreeSet<_> = plan.happenings().iter().map(|(_, it)| P::kind(it)).collect();
+        for kind in kinds {
+            self.try_change(plan, |plan| plan.happenings().retain(|(_, it)| P::kind(it) != kind));
+        }
+    }
+
     /// Tries to remove chunks of consecutive actions, halving the chunk size down to single actions
     /// (delta debugging).
     fn remove_actions(&mut self, plan: &mut P) {
         let mut chunk_len = plan.happenings().len().div_ceil(2);
         while chunk_len > 0 {
-            let mut index = 0;
-            while index < plan.happenings().len() {
-                let end = (index + chunk_len).min(plan.happenings().len());
-                let is_removed = self.try_change(plan, |plan| {
-                    plan.happenings().drain(index..end);
+            let mut end = plan.happenings().len();
+            while end > 0 {
+                let start = end.saturating_sub(chunk_len);
+                self.try_change(plan, |plan| {
+                    plan.happenings().drain(start..end);
                 });
-                if !is_removed {
-                    index = end;
-                }
+                end = start;
             }
             chunk_len = if chunk_len == 1 { 0 } else { chunk_len.div_ceil(2) };
         }

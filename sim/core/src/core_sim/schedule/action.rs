@@ -25,6 +25,11 @@ actions! {
     Link "duplicate" Duplicate { from, to, millionths, lasting }
     /// Delays this fraction of the messages, so that later ones overtake them.
     Link "reorder" Reorder { from, to, millionths, lasting }
+    /// Delivers the messages that one member has sent to another in a past `period`, whether or not
+    /// they have arrived before. The period began `age` ago. Only for a black box.
+    Link "redeliver" Redeliver {
+        from, to, age as "age" in Micros, period
+    } [Scripted, NeverPersists]
     /// Limits the bandwidth from one member to another.
     Link "throttle" Throttle { from, to, bytes as "bandwidth" in BytesPerMilli, lasting }
     /// Cuts a member off from all others.

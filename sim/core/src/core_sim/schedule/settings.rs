@@ -102,6 +102,12 @@ settings! {
     /// Whether one member stays down in the liveness phase, provided that the others keep a quorum.
     /// If the cluster has a witness and is redundant, a whole island stays down.
     keep_down: bool = false;
+    /// For a black box: the time for which one leader must last after the faults, without any
+    /// request. All members must then have committed what it has. With 0, requests begin at once.
+    idle: u64 = 0, Micros in 0..=1_000_000_000;
+    /// For a black box: the largest minority is killed at the end, and the others must go on. It
+    /// consists of `followers`, or includes the `leader`.
+    minority: Minority = Minority::None;
     /// The number of clients in the benchmark that ends the run, or 0 for no benchmark. An
     /// adversarial run has none.
     benchmark_clients: u64 = 0, Plain in 0..=64;
@@ -129,6 +135,21 @@ words!(Variation {
     "settings" => Variation::Settings,
     "adaptive" => Variation::Adaptive,
     "wide-area" => Variation::WideArea,
+});
+
+/// The members that a black box loses at the end of a run.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Minority {
+    None,
+    Followers,
+    /// The leader, and as many followers as a minority has room for.
+    Leader,
+}
+
+words!(Minority {
+    "none" => Minority::None,
+    "followers" => Minority::Followers,
+    "leader" => Minority::Leader,
 });
 
 /// The distribution of a link's latency between its bounds.

@@ -10,6 +10,8 @@ use holm_sim_core::core_sim::schedule::Action;
 const LASTING_MAX: u64 = 6 * TIMEOUT;
 /// The reads that drive a process's counters beyond those that its successor will reach soon.
 const READ_BURST: u64 = 16;
+/// The most bursts of commands for an excluded leader. Its log should outgrow its successor's.
+const STRANDED_BURSTS_MAX: u64 = 4;
 
 /// What the nemesis may do to a member.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -64,6 +66,15 @@ impl Nemesis {
         let previous = std::mem::take(&mut self.excluded);
         self.excluded = self.draw_minority(head, &previous);
         self.exclude_minority();
+
+        // A leader without a majority grows a tail that its successor must overwrite.
+        if let Some(head) = head.filter(|head| self.excluded.contains(head))
+            && self.random.happens(self.habits.stranded_writes)
+        {
+            for _ in 0..self.random.between(1, STRANDED_BURSTS_MAX) {
+                self.write(head);
+            }
+        }
 
         // A member of both quorums must remember its promise.
         let mut quorum = self.quorum();
@@ -137,8 +148,8 @@ impl Nemesis {
 
     fn exclude_minority(&mut self) {
         let fault = self.random.pick(&self.habits.exclusions);
-        let stays_together = fault == Fault::Isolate && self.excluded.len() > 1;
-        if !stays_together || self.random.one_in(2) {
+        let stays_together = self.excluded.len() > 1 && self.random.happens(self.habits.splits);
+        if !stays_together {
             for member in self.excluded.clone() {
                 self.add_fault(fault, member, 0, LASTING_MAX);
             }
@@ -168,6 +179,12 @@ impl Nemesis {
         let peer = (member + self.random.below(self.members - 1)) % self.members + 1;
 
         match fault {
+            Fault::Kill | Fault::PowerCut | Fault::Reboot | Fault::Blackout
+                if self.omits_restarts =>
+            {
+                self.add_fault(Fault::Isolate, member, delay, lasting);
+            }
+            Fault::Isolate | Fault::Partition if self.members == 1 => {}
             Fault::Isolate => self.add(delay, Action::Isolate { member, lasting }),
             Fault::Partition => self.add(delay, Action::Partition { a: member, b: peer, lasting }),
             Fault::Mute => {

@@ -3,8 +3,8 @@
 use crate::common::random::Random;
 use crate::common::schedule::Site;
 use crate::common::units::MILLISECOND;
-use crate::protocol::Protocol;
-use holm_sim_core::core_sim::schedule::{Link, Plan, SEED_MAX, Settings, Variation};
+use crate::protocol::{Protocol, Scope};
+use holm_sim_core::core_sim::schedule::{Link, Minority, Plan, SEED_MAX, Settings, Variation};
 
 /// The probability of what is certain, in millionths.
 pub(super) const ALWAYS: u64 = 1_000_000;
@@ -14,12 +14,15 @@ const ELECTION_TICKS: u64 = 10;
 /// The shortest election timeout, to which most durations are related.
 pub(super) const TIMEOUT: u64 = ELECTION_TICKS * TICK_MICROS;
 pub(super) const LATENCY: u64 = 2 * MILLISECOND;
+/// The time for which an idle leader must last: five of the longest election timeouts.
+const IDLE: u64 = 10 * TIMEOUT;
 
 /// Returns a plan without steps.
-pub(super) fn draw_plan<P: Protocol>(seed: u64, random: &mut Random) -> Plan {
+pub(super) fn draw_plan<P: Protocol>(seed: u64, scope: Scope, random: &mut Random) -> Plan {
     // Three members need the fewest faults to go wrong. Only five have an entry on a follower that
     // is not committed, and only an even number tests the size of a quorum.
-    let members = random.pick(&[3, 3, 3, 3, 3, 3, 3, 3, 3, 3, 5, 5, 5, 5, 2, 4]);
+    let members = random.pick(&[3, 3, 3, 3, 3, 3, 3, 3, 3, 5, 5, 5, 5, 5, 5, 5, 5, 1, 2, 4]);
+    let members = scope.members.unwrap_or(members);
     let pre_vote = random.one_in(5);
 
     // A crash loses a write that others know of only if the disk is slower than the network.
@@ -40,8 +43,15 @@ pub(super) fn draw_plan<P: Protocol>(seed: u64, random: &mut Random) -> Plan {
         duplicate_delay: random.pick(&[2 * LATENCY, TIMEOUT, 4 * TIMEOUT]),
         disk_low: disk_millis[0] * MILLISECOND,
         disk_high: disk_millis[1] * MILLISECOND,
+        // Without an idle phase, new commands meet the late messages.
+        idle: random.pick(&[0, IDLE]),
+        minority: random.pick(&[Minority::Followers, Minority::Leader]),
         ..Settings::default()
     };
+
+    if scope.omits_minority {
+        settings.minority = Minority::None;
+    }
 
     // Most networks are exact, because a failure then survives the removal of other steps.
     let mut high = LATENCY;
