@@ -29,7 +29,7 @@ pub(super) fn build() -> Result<(), String> {
         read(&root().join("node/picture/src/picture.css"))? + &read(&sources.join("page.css"))?;
     let parts = [
         ("{{style}}", style),
-        ("{{script}}", read(&sources.join("page.js"))?),
+        ("{{script}}", script(&sources)?),
         ("{{worker}}", read(&sources.join("worker.js"))?),
         ("{{lessons}}", lessons()?),
         ("{{module}}", compile()?),
@@ -43,6 +43,12 @@ pub(super) fn build() -> Result<(), String> {
     std::fs::write(root().join(OUTPUT), &page).map_err(|error| format!("{OUTPUT}: {error}"))?;
     println!("{OUTPUT}: {} bytes; open it in a browser", page.len());
     Ok(())
+}
+
+/// Joins the page's two modules into one script, because a file can't import another.
+fn script(sources: &Path) -> Result<String, String> {
+    let modules = read(&sources.join("address.js"))? + &read(&sources.join("page.js"))?;
+    Ok(modules.split_inclusive('\n').filter(|line| !line.starts_with("import ")).collect())
 }
 
 /// Returns the module, compressed and in Base64.

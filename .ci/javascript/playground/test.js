@@ -33,12 +33,68 @@ function result() {
   return page.locator("#status[class]:not(.running)").innerText();
 }
 
+function viewer() {
+  return page.frameLocator("#viewer");
+}
+
+/** Returns all that the page shows of its run. */
+async function screen() {
+  return {
+    verdict: await result(),
+    rule: await page.innerText("#rule"),
+    frames: await page.locator("#frames svg").count(),
+    schedule: await page.inputValue("#schedule"),
+    remarks: await page.locator("#remarks:visible li").count(),
+    title: await viewer().locator("[data-ready] h1").innerText(),
+    trace: await viewer().locator("#trace").textContent(),
+  };
+}
+
+/** Asserts that a reload and a shared link both show the run that is on the screen. */
+async function assertAddressIsRun() {
+  const shown = await screen();
+  await page.reload();
+  assert.deepEqual(await screen(), shown);
+
+  await press("Share as a link");
+  await open(new URL(await page.inputValue("#link")).hash.slice(1));
+  assert.deepEqual(await screen(), shown);
+}
+
+/**
+ * Asserts that Tab reaches each control of the page and its viewer, and that nothing covers it.
+ */
+async function assertControlsAreReachable() {
+  await viewer().locator("[data-ready]").waitFor();
+  const controls = ":is(a, button, input, select, textarea, summary):visible";
+  for (const scope of [page, viewer()]) {
+    const markFocused = (/** @type {Element[]} */ all) => {
+      for (const it of all) it.addEventListener("focus", () => it.setAttribute("data-reached", ""));
+    };
+    await scope.locator(controls).evaluateAll(markFocused);
+  }
+
+  await page.locator("#lessons a").first().focus();
+  const unreached = `${controls}:not([data-reached])`;
+  for (let presses = 0; (await viewer().locator(unreached).count()) > 0; presses += 1) {
+    assert.ok(presses < 200, await viewer().locator(unreached).first().innerText());
+    await page.keyboard.press("Tab");
+  }
+  assert.equal(await page.locator(unreached).count(), 0);
+
+  for (const scope of [page, viewer()]) {
+    for (const control of await scope.locator(controls).all()) await control.click({ trial: true });
+    const overflow = await scope.locator("html").evaluate((it) => it.scrollWidth - it.clientWidth);
+    assert.equal(overflow, 0);
+  }
+}
+
 /** @param {Record<string, string> | string} fields */
 async function open(fields) {
   await page.goto("about:blank");
   await page.goto(`${pathToFileURL(FILE)}#${new URLSearchParams(fields)}`);
   await page.locator("#lessons a").first().waitFor();
-  if (!(await page.locator("#schedule").isVisible())) await page.click("summary");
+  if (!(await page.locator("#schedule").isVisible())) await page.click("#workbench > summary");
   return result();
 }
 
@@ -53,7 +109,7 @@ async function press(name) {
  * @param {string} words
  */
 async function assertSameTrace(words) {
-  const shown = await page.frameLocator("#viewer").locator("[data-ready] #trace").textContent();
+  const shown = await viewer().locator("[data-ready] #trace").textContent();
   const printed = native(`trace --json ${words}`).stdout.replaceAll("<", "\\u003c");
 
   // The two builds may be of different commits.
@@ -85,7 +141,7 @@ test("each lesson fails as the manual says, and passes with its rule", async () 
     );
     assert.ok((await page.locator("#frames svg").count()) >= 5, lesson);
     await assertSameTrace(`${file} ${options}`);
-    const current = page.frameLocator("#viewer").locator("#events .now");
+    const current = viewer().locator("#events .now");
     assert.ok((await current.innerText()).includes(violation), lesson);
 
     assert.match(await press("Run with the rule restored"), /this run passes/);
@@ -108,7 +164,8 @@ test("a search finds the native schedule, which can be edited and shared", async
   await page.selectOption("#mutation", "QuorumOffByOne");
   await page.check("#guarantees-only");
   await page.fill("#first-seed", "12");
-  assert.match(await press("Find a failing run"), /^Seed 12 fails.*election safety/);
+  assert.match(await press("Find a failing run"), /shrunk from seed 12.*election safety/);
+  assert.match(await viewer().locator("h1").innerText(), /from seed 12$/);
 
   const schedule = await page.inputValue("#schedule");
   const { stdout } = native("shrink --seed 12 --mutation QuorumOffByOne --guarantees-only");
@@ -135,17 +192,88 @@ test("a search shows its progress, and can be stopped", async () => {
 
 test("a line that does not run as written is pointed out", async () => {
   const lesson = readFileSync("sim/lessons/single-vote.schedule", "utf8");
-  assert.match(await open({ schedule: `${lesson}at 0s remove-leader` }), /line 11: .* no leader/);
+  const verdict = await open({ schedule: `${lesson}at 0s remove-leader\n# The end.` });
+  assert.match(verdict, /No rule is broken, but line 11: .* no leader/);
+  assert.equal(await page.evaluate("getSelection().toString()"), "at 0s remove-leader");
+  assert.doesNotMatch(await viewer().locator("body").innerText(), /BROKEN|violation/);
 
   // An older file skips such a line, and passes.
   const older = `${readFileSync("sim/tests/schedules/core.schedule", "utf8")}at 0s remove-leader`;
-  assert.match(await open({ schedule: older }), /this run passes.*line 8: .* no leader/);
+  assert.match(await open({ schedule: older }), /this run passes/);
+  assert.match(await page.innerText("#remarks li"), /line 8: .* no leader/);
 });
 
 test("a bad link gets a message, in which its text stays text", async () => {
   const markup = "<img/src=x>";
-  assert.match(await open({ schedule: `holm-schedule 4\r\n${markup}` }), /line 2: `<img\/src=x>`/);
+  assert.match(await open({ schedule: `holm-schedule 4\r\n${markup}` }), /line 2: <img\/src=x>/);
   assert.match(await open({ mutation: markup }), /unknown bug: <img\/src=x>/);
   assert.match(await open({ lesson: markup }), /no valid lesson/);
   assert.match(await open({ schedule: "x".repeat(500_001) }), /more than 500,000 characters/);
+});
+
+test("the address is the run on the screen", async () => {
+  await open({ lesson: "figure-8" });
+  await page.fill("#schedule", `${await page.inputValue("#schedule")}at 3s put value=9\n`);
+  await press("Run with the rule restored");
+  await assertAddressIsRun();
+
+  await page.selectOption("#mutation", "QuorumOffByOne");
+  await page.fill("#first-seed", "12");
+  assert.match(await press("Run this seed"), /^This is seed 12. Without the rule/);
+  await press("Run with the rule restored");
+  await assertAddressIsRun();
+
+  await press("Find a failing run");
+  await assertAddressIsRun();
+});
+
+test("a changed input ends the verdict and the link, and survives Back", async () => {
+  await open({ lesson: "single-vote" });
+  await press("Share as a link");
+  await page.selectOption("#mutation", "AckByIndex");
+  assert.match(await result(), /inputs have changed/);
+  assert.equal(await page.locator("#link:visible, #viewer:visible").count(), 0);
+
+  const edited = `${await page.inputValue("#schedule")}# Not run yet.`;
+  await page.fill("#schedule", edited);
+  await page.locator("#lessons a").last().press("Enter");
+  await page.locator("#lessons a:last-child[aria-current]:focus").waitFor();
+  await result();
+
+  await page.goBack();
+  await page.locator("#lessons a[aria-current]").waitFor({ state: "detached" });
+  assert.equal(await page.inputValue("#schedule"), edited);
+  assert.equal(await page.inputValue("#mutation"), "AckByIndex");
+});
+
+test("a link that was cut says so", async () => {
+  await open({ lesson: "single-vote" });
+  await press("Share as a link");
+  const fragment = new URL(await page.inputValue("#link")).hash.slice(1);
+
+  for (const end of [fragment.lastIndexOf("at+"), fragment.indexOf("&schedule"), 9, 3]) {
+    assert.match(await open(fragment.slice(0, end)), /link is damaged/);
+  }
+});
+
+test("each control can be reached on a phone and by keyboard, with the longest status", async () => {
+  await page.setViewportSize({ width: 360, height: 640 });
+  const lesson = readFileSync("sim/lessons/single-vote.schedule", "utf8");
+  const skipped = "at 0s try remove-leader\n".repeat(300);
+  await open({ schedule: `${lesson}${skipped}at 1s expect member=1 log=${"1,".repeat(900)}1` });
+  assert.ok((await result()).length > 1_000);
+  await assertControlsAreReachable();
+
+  await open({ lesson: "figure-8" });
+  await assertControlsAreReachable();
+
+  // The step buttons stay in view with the logs that they change.
+  await viewer().locator("#logs").scrollIntoViewIfNeeded();
+  await page.locator("#viewer").scrollIntoViewIfNeeded();
+  const { y = -1 } = (await viewer().locator("#back").boundingBox()) ?? {};
+  assert.ok(y >= 0 && y < 640, String(y));
+
+  await viewer().locator("summary").press("Space");
+  assert.equal(await viewer().locator("details[open]").count(), 1);
+  assert.equal(await viewer().locator("#play").innerText(), "Play");
 });

@@ -1,17 +1,23 @@
-// The playground's controls. Whatever comes from a link or a schedule is inserted as text, never as
-// markup. `../src/request.rs` defines the requests and replies.
+// The playground's controls. The address always holds their inputs, and a verdict is shown only for
+// those. Whatever comes from a link or a schedule is inserted as text, never as markup.
+// `../src/request.rs` defines the requests and replies.
+
+import { fragmentOf, readFragment } from "./address.js";
 
 /**
- * @typedef {{ mutation: string | null, guarantees_only: boolean }} Rules
+ * @typedef {import("./address.js").Inputs} Inputs
  * @typedef {{ name: string, title: string, paragraphs: string[], frames: string[], mutation: string, schedule: string }} Lesson
- * @typedef {{ kind: "run", origin: string, schedule: string, violation: string | null, remarks: string[], viewer: string | null }} Run
+ * @typedef {{ kind: "run", schedule: string, violation: [string, string] | null, blames_schedule: boolean, remarks: string[], viewer: string | null }} Run
+ * @typedef {{ kind: "found", seed: number, schedule: string }} Found
  * @typedef {{ kind: "mutations", mutations: [string, string][] }} Mutations
- * @typedef {Run | Mutations | { kind: "progress", text: string } | { kind: "error", text: string }} Reply
+ * @typedef {Run | Found | Mutations | { kind: "progress", text: string } | { kind: "error", text: string }} Reply
  */
 
 const SCHEDULE_CHARACTERS_MAX = 500_000;
 /** A message may quote a word of any length from the schedule. */
 const STATUS_CHARACTERS_MAX = 1_000;
+/** A long schedule may have a remark for each line. */
+const REMARKS_MAX = 200;
 
 /** @param {string} id */
 const byId = (id) => /** @type {HTMLElement} */ (document.getElementById(id));
@@ -21,7 +27,6 @@ const firstSeed = /** @type {HTMLInputElement} */ (byId("first-seed"));
 const editor = /** @type {HTMLTextAreaElement} */ (byId("schedule"));
 const link = /** @type {HTMLInputElement} */ (byId("link"));
 const workbench = /** @type {HTMLDetailsElement} */ (byId("workbench"));
-const viewer = /** @type {HTMLIFrameElement} */ (byId("viewer"));
 
 /** @type {Lesson[]} */
 const lessons = JSON.parse(byId("lesson-data").textContent);
@@ -32,12 +37,48 @@ const workerUrl = URL.createObjectURL(
 
 /** @type {Worker | undefined} */
 let worker;
-/** Whether the latest run had all rules, which a link to it must keep. */
-let isRestored = false;
+/** @type {Inputs} */
+let inputs = { mutation: lessons[0].mutation, rule: "broken", checkers: "all" };
+/** Whether the inputs have changed since the latest run. */
+let isDraft = false;
+/** Whether a button has started the current request, so that its result should come into view. */
+let isAwaited = false;
 let viewerPage = "";
 
 /**
- * Shows a message. Any state but `running` also ends the current request.
+ * @template {keyof HTMLElementTagNameMap} Tag
+ * @param {Tag} tag
+ * @param {(string | Node)[]} children
+ */
+function element(tag, ...children) {
+  const created = document.createElement(tag);
+  created.append(...children);
+  return created;
+}
+
+/**
+ * Returns a text with its parts between backticks as code.
+ * @param {string} text
+ */
+function withCode(text) {
+  return text.split(/`(.*?)`/s).map((part, i) => (i % 2 ? element("code", part) : part));
+}
+
+/**
+ * Renders a paragraph of Markdown that has only bold text and code.
+ * @param {string} markdown
+ */
+function paragraph(markdown) {
+  const parts = markdown.split(/\*\*(.*?)\*\*/s).flatMap((part, i) => {
+    return i % 2 ? [element("b", ...withCode(part))] : withCode(part);
+  });
+  return element("p", ...parts);
+}
+
+// Results.
+
+/**
+ * Replaces the result by a message. Any state but `running` also ends the current request.
  * @param {"idle" | "running" | "passed" | "broken" | "error"} state
  * @param {string} text
  */
@@ -45,12 +86,88 @@ function setStatus(state, text) {
   const isRunning = state === "running";
   if (!isRunning) worker?.terminate();
 
+  // A button that disappears would take the keyboard's focus with it.
+  if (!isRunning && document.activeElement === byId("stop")) byId("run-broken").focus();
+
+  const ellipsis = text.length > STATUS_CHARACTERS_MAX ? "…" : "";
   byId("status").className = state;
-  byId("status").textContent = text.slice(0, STATUS_CHARACTERS_MAX);
+  byId("status").replaceChildren(...withCode(text.slice(0, STATUS_CHARACTERS_MAX) + ellipsis));
   byId("progress").hidden = !isRunning;
   byId("stop").hidden = !isRunning;
-  viewer.hidden = true;
+  byId("remarks").hidden = true;
+  showViewer("");
+
+  if (isAwaited && !isRunning) byId("result").scrollIntoView({ block: "nearest" });
 }
+
+/** @param {string} text A message that may name a line of the schedule. */
+function showMistake(text) {
+  const [, number] = /\bline (\d+):/.exec(text) ?? [];
+  const lines = editor.value.split("\n");
+  const index = Number(number) - 1;
+
+  if (index in lines) {
+    const start = lines.slice(0, index).reduce((sum, line) => sum + line.length + 1, 0);
+    editor.setSelectionRange(start, start + lines[index].length);
+    editor.focus({ preventScroll: true });
+
+    const lineHeight = Number.parseFloat(getComputedStyle(editor).lineHeight);
+    editor.scrollTo(0, (index + 1) * lineHeight - editor.clientHeight / 2);
+  }
+  setStatus("error", text);
+}
+
+/** @param {Run} run */
+function showRun(run) {
+  if (inputs.seed !== undefined) editor.value = run.schedule;
+
+  // The viewer has the details that follow the first clause.
+  const [checker, message] = run.violation ?? [];
+  const condition = inputs.rule === "restored" ? "With the rule restored" : "Without the rule";
+  const verdict = checker
+    ? `the check “${checker}” fails: ${message?.split(";")[0]}`
+    : "this run passes";
+
+  if (run.blames_schedule) {
+    showMistake(`Change or remove a line of the schedule. No rule is broken, but ${message}.`);
+  } else {
+    setStatus(checker ? "broken" : "passed", `${describeOrigin()}${condition}, ${verdict}.`);
+  }
+
+  showRemarks(run.remarks);
+  showViewer(run.viewer ?? "");
+}
+
+function describeOrigin() {
+  if (inputs.seed !== undefined) return `This is seed ${inputs.seed}. `;
+  return inputs.from === undefined ? "" : `This run was shrunk from seed ${inputs.from}. `;
+}
+
+/** @param {string[]} remarks */
+function showRemarks(remarks) {
+  const [summary, list] = byId("remarks").children;
+  const items = remarks.slice(0, REMARKS_MAX).map((text) => element("li", ...withCode(text)));
+
+  summary.textContent = `Remarks on this run (${remarks.length})`;
+  list.replaceChildren(...items);
+  byId("remarks").hidden = remarks.length === 0;
+  byId("remarks").toggleAttribute("open", remarks.length === 1);
+}
+
+/**
+ * Shows a page of the viewer, or none. The viewer measures its own layout, so it loads only once it
+ * is visible. It gets a new frame, because loading a page into an old one adds to the history.
+ * @param {string} page
+ */
+function showViewer(page) {
+  viewerPage = page;
+  const frame = Object.assign(element("iframe"), { id: "viewer", title: "Trace viewer" });
+  frame.hidden = !page;
+  if (page && workbench.open) frame.srcdoc = page;
+  if (page || !byId("viewer").hidden) byId("viewer").replaceWith(frame);
+}
+
+// Requests.
 
 /**
  * Sends a request to a new simulator, in place of the current one.
@@ -65,187 +182,179 @@ function send(request) {
   );
   worker.postMessage({ base64: byId("module").textContent, request });
 
-  link.hidden = true;
   setStatus("running", "Running.");
+  if (isAwaited) byId("result").scrollIntoView({ block: "nearest" });
 }
 
 /** @param {Reply} reply */
 function receive(reply) {
   if (reply.kind === "progress") setStatus("running", reply.text);
-  else if (reply.kind === "error") setStatus("error", reply.text);
+  else if (reply.kind === "error") showMistake(reply.text);
+  else if (reply.kind === "found") runWith({ schedule: reply.schedule, from: String(reply.seed) });
   else if (reply.kind === "run") showRun(reply);
   else start(reply);
 }
 
-/** @param {Run} run */
-function showRun(run) {
-  // The visitor's own text keeps its comments.
-  if (run.origin) editor.value = run.schedule;
-
-  // The viewer has the details that follow the first clause.
-  const [, checker, cause] = /^(.*?): ([^;]*)/.exec(run.violation ?? "") ?? [];
-  const isUnexpected = checker === "expectation";
-  let verdict = checker ? `the check “${checker}” fails: ${cause}.` : "this run passes.";
-  if (isUnexpected) verdict = `the run misses its situation: ${cause}. Change or remove that line.`;
-
-  const failure = isUnexpected ? "error" : "broken";
-  const condition = isRestored ? "With the rule restored," : "Without the rule,";
-  setStatus(
-    run.violation ? failure : "passed",
-    [run.origin, condition, verdict, ...run.remarks].join(" ").trim(),
-  );
-
-  viewer.hidden = !run.viewer;
-  viewerPage = run.viewer ?? "";
-  loadViewer();
+/** Returns the rules of the inputs. With the rule restored, all checkers must pass. */
+function rules() {
+  if (inputs.rule === "restored") return { mutation: null, guarantees_only: false };
+  return { mutation: inputs.mutation, guarantees_only: inputs.checkers === "guarantees" };
 }
 
-/** The viewer measures its own layout, so it must be visible when it loads. */
-function loadViewer() {
-  if (workbench.open) viewer.srcdoc = viewerPage;
-}
+function runInputs() {
+  const { seed, from, schedule } = inputs;
+  isDraft = false;
 
-/** Keeps the frame as high as the viewer, so that the page has only one scroll bar. */
-function fitViewer() {
-  const content = viewer.contentDocument?.body;
-  if (!content) return;
-
-  const resize = () => {
-    viewer.height = String(content.scrollHeight + 1);
-  };
-  new ResizeObserver(resize).observe(content);
-}
-
-/**
- * Returns the rules of the next run. With the rule restored, all checkers must pass.
- * @param {"broken" | "restored"} rule
- * @returns {Rules}
- */
-function selectRules(rule) {
-  isRestored = rule === "restored";
-  if (isRestored) return { mutation: null, guarantees_only: false };
-  return { mutation: mutationMenu.value, guarantees_only: guaranteesOnly.checked };
-}
-
-/**
- * @param {string} text
- * @param {"broken" | "restored"} rule
- */
-function runSchedule(text, rule) {
-  if (text.length > SCHEDULE_CHARACTERS_MAX) {
+  if (seed !== undefined) {
+    send({ seed: { rules: rules(), seed: Number(seed) } });
+  } else if (!schedule) {
+    setStatus("idle", "Open a lesson, or choose a bug and find a failing run.");
+  } else if (schedule.length > SCHEDULE_CHARACTERS_MAX) {
     const limit = SCHEDULE_CHARACTERS_MAX.toLocaleString("en");
     setStatus("error", `The schedule has more than ${limit} characters; shorten it.`);
-    return;
+  } else {
+    const shrunk_from = from === undefined ? null : Number(from);
+    send({ schedule: { rules: rules(), text: schedule.toWellFormed(), shrunk_from } });
   }
+}
 
-  editor.value = text;
-  send({ schedule: { rules: selectRules(rule), text: text.toWellFormed() } });
+// Inputs.
+
+/**
+ * Changes the inputs, and the controls with them.
+ * @param {Inputs} changed
+ */
+function showInputs(changed) {
+  if (changed.lesson !== inputs.lesson || !changed.lesson) showLesson(changed.lesson);
+  inputs = changed;
+
+  mutationMenu.value = inputs.mutation;
+  byId("description").replaceChildren(...withCode(mutationMenu.selectedOptions[0].title));
+  guaranteesOnly.checked = inputs.checkers === "guarantees";
+  link.hidden = true;
+
+  // The text of a seed arrives with its run.
+  const text = inputs.schedule ?? "";
+  if (inputs.seed === undefined && editor.value !== text) editor.value = text;
+}
+
+/**
+ * Changes some inputs, and the address with them. Back returns to the previous run.
+ * @param {Partial<Inputs>} changes
+ */
+function change(changes) {
+  showInputs({ ...inputs, ...changes });
+
+  const fragment = fragmentOf(inputs);
+  const replaces = isDraft || fragment === location.hash;
+  history[replaces ? "replaceState" : "pushState"](null, "", fragment);
+}
+
+/**
+ * Changes some inputs without running them, which ends the verdict.
+ * @param {Partial<Inputs>} changes
+ */
+function edit(changes) {
+  isAwaited = false;
+  setStatus("idle", "The inputs have changed. Run them for a verdict.");
+  change(changes);
+  isDraft = true;
+}
+
+/** @param {Partial<Inputs>} changes */
+function runWith(changes) {
+  isAwaited = true;
+  change(changes);
+  runInputs();
 }
 
 /** @param {SubmitEvent} event */
-function search(event) {
+function useSeed(event) {
   event.preventDefault();
-  leaveLesson();
-  send({ search: { rules: selectRules("broken"), first_seed: firstSeed.valueAsNumber } });
+  const blank = { lesson: undefined, seed: undefined, from: undefined, schedule: undefined };
+  if (event.submitter === byId("run-seed")) {
+    runWith({ ...blank, rule: "broken", seed: String(firstSeed.valueAsNumber) });
+    return;
+  }
+
+  edit({ ...blank, rule: "broken" });
+  isAwaited = true;
+  send({ search: { rules: rules(), first_seed: firstSeed.valueAsNumber } });
 }
 
 function share() {
-  const address = new URL(location.href);
-  address.hash = new URLSearchParams({
-    mutation: mutationMenu.value,
-    rule: isRestored ? "restored" : "broken",
-    checkers: guaranteesOnly.checked ? "guarantees" : "all",
-    schedule: editor.value,
-  }).toString();
+  // The sender should see what the receiver will.
+  if (isDraft) runWith({});
 
-  link.value = address.href;
+  link.value = new URL(fragmentOf(inputs), location.href).href;
   link.hidden = false;
   link.select();
 }
 
-/**
- * @template {keyof HTMLElementTagNameMap} Tag
- * @param {Tag} tag
- * @param {(string | Node)[]} children
- */
-function element(tag, ...children) {
-  const created = document.createElement(tag);
-  created.append(...children);
-  return created;
-}
+/** @param {string | undefined} name */
+function showLesson(name) {
+  const lesson = lessons.find((it) => it.name === name);
+  for (const anchor of byId("lessons").querySelectorAll("a")) {
+    anchor.ariaCurrent = anchor.hash === `#lesson=${name}` ? "page" : null;
+  }
 
-/**
- * Renders a paragraph of Markdown that has only bold text and code.
- * @param {string} markdown
- */
-function paragraph(markdown) {
-  const parts = markdown.split(/(\*\*.*?\*\*|`.*?`)/s).map((part) => {
-    if (part.startsWith("**")) return element("b", part.replaceAll("*", ""));
-    return part.startsWith("`") ? element("code", part.replaceAll("`", "")) : part;
-  });
-  return element("p", ...parts);
-}
-
-/** @param {Lesson | undefined} current */
-function showLesson(current) {
-  const links = lessons.map((lesson) => {
-    const anchor = element("a", lesson.title);
-    anchor.href = `#lesson=${lesson.name}`;
-    anchor.ariaCurrent = lesson === current ? "page" : null;
-    if (lesson === current) anchor.addEventListener("click", openLink);
-    return anchor;
-  });
-  byId("lessons").replaceChildren(...links);
-
-  const paragraphs = current?.paragraphs.map(paragraph) ?? [];
+  const paragraphs = lesson?.paragraphs.map(paragraph) ?? [];
   byId("rule").replaceChildren(...paragraphs.slice(0, 1));
   byId("lesson").replaceChildren(...paragraphs.slice(1));
 
   // The frames are part of the build, and never come from a link.
-  byId("frames").innerHTML = current?.frames.join("") ?? "";
-  if (!current) workbench.open = true;
+  byId("frames").innerHTML = lesson?.frames.join("") ?? "";
+  if (!lesson) workbench.open = true;
 }
 
-/** Removes a lesson's text, which describes only its own run. */
-function leaveLesson() {
-  history.replaceState(null, "", "#");
-  showLesson(undefined);
-}
+/**
+ * Returns the inputs that the address names, or what is wrong with it.
+ * @returns {Inputs | string}
+ */
+function readAddress() {
+  const fields = readFragment(location.hash || `#lesson=${lessons[0].name}`);
+  if (!fields) return "The link is damaged. It may have been cut; ask for the whole link.";
 
-function describeMutation() {
-  byId("description").replaceChildren(
-    ...paragraph(mutationMenu.selectedOptions[0].title).childNodes,
-  );
-}
-
-/** Opens the lesson, schedule or seed that the address names. */
-function openLink() {
-  const fields = new URLSearchParams(location.hash.slice(1));
-  const named = lessons.find(({ name }) => name === fields.get("lesson")?.toLowerCase());
-  const lesson = fields.size === 0 ? lessons[0] : named;
-  showLesson(lesson);
-
-  const mutation = lesson?.mutation ?? fields.get("mutation");
-  const selected = (mutation ?? lessons[0].mutation).toLowerCase();
-  const option = [...mutationMenu.options].find(({ value }) => value.toLowerCase() === selected);
-  if (option) option.selected = true;
-  guaranteesOnly.checked = Boolean(lesson) || fields.get("checkers") === "guarantees";
-  describeMutation();
-
-  const rule = mutation && fields.get("rule") !== "restored" ? "broken" : "restored";
-  const schedule = lesson?.schedule ?? fields.get("schedule");
-  const seed = Number(fields.get("seed") ?? Number.NaN);
-  if (!option) {
-    setStatus("error", `The link names an unknown bug: ${mutation}`);
-  } else if (schedule !== null) {
-    runSchedule(schedule, rule);
-  } else if (Number.isSafeInteger(seed) && seed >= 0) {
-    send({ seed: { rules: selectRules(rule), seed } });
-  } else if (fields.has("lesson") || fields.has("seed")) {
-    setStatus("error", "The link names no valid lesson or seed.");
-  } else {
-    setStatus("idle", "Open a lesson, or choose a bug and find a failing run.");
+  const lesson = lessons.find(({ name }) => name === fields.lesson?.toLowerCase());
+  const isSeed = (/** @type {string} */ text) => /^\d+$/.test(text) && Number.isSafeInteger(+text);
+  const hasValidSeeds = [fields.seed, fields.from].every((it) => it === undefined || isSeed(it));
+  if ((fields.lesson !== undefined && !lesson) || !hasValidSeeds) {
+    return "The link names no valid lesson or seed.";
   }
+
+  const named = fields.mutation ?? lesson?.mutation;
+  const selected = (named ?? lessons[0].mutation).toLowerCase();
+  const option = [...mutationMenu.options].find(({ value }) => value.toLowerCase() === selected);
+  if (!option) return `The link names an unknown bug: ${named}`;
+
+  const schedule = fields.schedule ?? lesson?.schedule;
+  return {
+    lesson: lesson?.name,
+    mutation: option.value,
+    rule: named && fields.rule !== "restored" ? "broken" : "restored",
+    checkers: fields.checkers ?? (lesson ? "guarantees" : "all"),
+    seed: schedule === undefined ? fields.seed : undefined,
+    from: fields.from,
+    schedule,
+  };
+}
+
+function openAddress() {
+  const named = readAddress();
+  isAwaited = false;
+
+  if (typeof named === "string") {
+    showInputs({ mutation: inputs.mutation, rule: "broken", checkers: "all" });
+    isAwaited = true;
+    setStatus("error", named);
+    return;
+  }
+
+  // Only a lesson as it was written is clear without its verdict.
+  showInputs(named);
+  if (location.hash.includes("&")) workbench.open = true;
+  if (named.seed ?? named.from) firstSeed.value = named.seed ?? named.from ?? "";
+  runInputs();
 }
 
 /**
@@ -254,22 +363,34 @@ function openLink() {
  */
 function start({ mutations }) {
   for (const [name, description] of mutations) {
-    const option = new Option(name);
-    option.title = description;
-    mutationMenu.add(option);
+    mutationMenu.add(Object.assign(new Option(name), { title: description }));
+  }
+  for (const { name, title } of lessons) {
+    byId("lessons").append(Object.assign(element("a", title), { href: `#lesson=${name}` }));
   }
 
-  mutationMenu.addEventListener("change", describeMutation);
-  mutationMenu.addEventListener("change", leaveLesson);
-  workbench.addEventListener("toggle", loadViewer);
-  viewer.addEventListener("load", fitViewer);
-  byId("search").addEventListener("submit", search);
-  byId("run-broken").addEventListener("click", () => runSchedule(editor.value, "broken"));
-  byId("run-restored").addEventListener("click", () => runSchedule(editor.value, "restored"));
+  // A lesson's text describes only its own bug.
+  mutationMenu.addEventListener("change", () => {
+    edit({ mutation: mutationMenu.value, rule: "broken", lesson: undefined });
+  });
+  guaranteesOnly.addEventListener("change", () => {
+    edit({ checkers: guaranteesOnly.checked ? "guarantees" : "all" });
+  });
+  editor.addEventListener("input", () => {
+    edit({ schedule: editor.value, seed: undefined, from: undefined });
+  });
+
+  workbench.addEventListener("toggle", () => showViewer(viewerPage));
+  byId("search").addEventListener("submit", useSeed);
+  byId("run-broken").addEventListener("click", () => runWith({ rule: "broken" }));
+  byId("run-restored").addEventListener("click", () => runWith({ rule: "restored" }));
   byId("share").addEventListener("click", share);
-  byId("stop").addEventListener("click", () => setStatus("idle", "Stopped."));
-  addEventListener("hashchange", openLink);
-  openLink();
+  byId("stop").addEventListener("click", () => {
+    isDraft = true;
+    setStatus("idle", "Stopped.");
+  });
+  addEventListener("hashchange", openAddress);
+  openAddress();
 }
 
 send("mutations");

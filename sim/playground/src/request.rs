@@ -6,6 +6,7 @@ use holm_sim_core::common::units::SECOND;
 use holm_sim_core::core_sim::run_plan;
 use holm_sim_core::core_sim::schedule::Plan;
 use holm_sim_core::mutations::Mutation;
+use holm_sim_core::trace::blames_schedule;
 use holm_sim_core::trace::provenance::Provenance;
 use holm_sim_core::{Mode, Outcome, ShrinkProgress, Tracing, shrink_with_progress, view};
 use serde::{Deserialize, Serialize};
@@ -32,6 +33,8 @@ pub(crate) enum Request {
     Schedule {
         rules: Rules,
         text: String,
+        /// The seed from which a search has shrunk exactly this text.
+        shrunk_from: Option<u64>,
     },
 }
 
@@ -53,11 +56,17 @@ pub(crate) enum Reply {
     Progress {
         text: String,
     },
-    Run {
-        /// How the schedule was found, if the visitor did not write it.
-        origin: String,
+    /// The result of a search, which the page then runs like any other schedule.
+    Found {
+        seed: u64,
         schedule: String,
-        violation: Option<String>,
+    },
+    Run {
+        schedule: String,
+        /// The checker that fails, and its message.
+        violation: Option<(&'static str, String)>,
+        /// Whether that is a mistake in the schedule.
+        blames_schedule: bool,
         /// What may surprise the author of the schedule.
         remarks: Vec<String>,
         /// The HTML of the viewer, unless the run is too long for it.
@@ -76,15 +85,17 @@ impl Request {
                 let mutations = Mutation::all().map(|bug| (bug.name(), bug.description()));
                 Ok(Reply::Mutations { mutations: mutations.collect() })
             }
-            Self::Search { rules, first_seed } => rules.apply(|| search(first_seed, &rules, post)),
+            Self::Search { rules, first_seed } => rules.apply(|| search(first_seed, post)),
             Self::Seed { rules, seed } => {
-                rules.apply(|| show(&generate(seed), &rules, format!("This is seed {seed}.")))
+                rules.apply(|| show(&generate(seed), &rules, Some(format!("seed {seed}"))))
             }
-            Self::Schedule { rules, text } => {
+            Self::Schedule { rules, text, shrunk_from } => {
                 let plan = Plan::parse(&text).map_err(|error| format!("The schedule, {error}."))?;
                 let seconds = plan.settings.faults_end.div_ceil(SECOND);
                 post(Reply::Progress { text: format!("Simulating {seconds} s of faults.") });
-                rules.apply(|| show(&plan, &rules, String::new()))
+
+                let origin = shrunk_from.map(|seed| format!("shrunk from seed {seed}"));
+                rules.apply(|| show(&plan, &rules, origin))
             }
         }
     }
@@ -108,8 +119,8 @@ fn run(plan: Plan) -> Outcome {
     run_plan(plan, Tracing::Off)
 }
 
-/// Runs one seed after another, and shows the shrunk run of the first that fails.
-fn search(first_seed: u64, rules: &Rules, post: fn(Reply)) -> Result<Reply, String> {
+/// Runs one seed after another, and returns the shrunk schedule of the first that fails.
+fn search(first_seed: u64, post: fn(Reply)) -> Result<Reply, String> {
     for seed in first_seed..=u64::MAX {
         let passed = seed - first_seed;
         post(Reply::Progress { text: format!("Running seed {seed}; {passed} have passed.") });
@@ -124,17 +135,14 @@ fn search(first_seed: u64, rules: &Rules, post: fn(Reply)) -> Result<Reply, Stri
         };
 
         if let Some(shrunk) = shrink_with_progress(&run, &plan, SHRINK_TRIES, &mut report) {
-            let before = plan.steps.len();
-            let after = shrunk.plan.steps.len();
-            let origin = format!("Seed {seed} fails, and shrank from {before} actions to {after}.");
-            return show(&shrunk.plan, rules, origin);
+            return Ok(Reply::Found { seed, schedule: shrunk.plan.text() });
         }
     }
     Err("No seed fails.".to_owned())
 }
 
 /// Runs a plan, and renders its trace.
-fn show(plan: &Plan, rules: &Rules, origin: String) -> Result<Reply, String> {
+fn show(plan: &Plan, rules: &Rules, origin: Option<String>) -> Result<Reply, String> {
     // A first run without a trace shows whether the trace would fit in memory.
     let mut outcome = run(plan.clone());
     let mut viewer = None;
@@ -142,14 +150,15 @@ fn show(plan: &Plan, rules: &Rules, origin: String) -> Result<Reply, String> {
         outcome = run_plan(plan.clone(), Tracing::Kept);
         outcome.trace.provenance = Provenance::of_build(holm_version::version!());
         outcome.trace.provenance.mutation.clone_from(&rules.mutation);
-        viewer = Some(view::page(&outcome.trace.json()).map_err(|error| error.to_string())?);
+        let page = view::page_with_origin(&outcome.trace.json(), origin.as_deref());
+        viewer = Some(page.map_err(|error| error.to_string())?);
     }
 
     Ok(Reply::Run {
-        origin,
         schedule: plan.text(),
         remarks: remarks(plan, &outcome),
-        violation: outcome.violation.map(|violation| violation.to_string()),
+        blames_schedule: outcome.violation.as_ref().is_some_and(|it| blames_schedule(it.checker)),
+        violation: outcome.violation.map(|violation| (violation.checker, violation.says)),
         viewer,
     })
 }
