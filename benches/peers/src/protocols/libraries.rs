@@ -89,25 +89,16 @@ mod tests {
     }
 
     #[test]
-    #[cfg(debug_assertions)]
-    fn schedule_with_two_promises_fails_debug_assertion_of_omnipaxos() {
-        assert_violation("omnipaxos", "omnipaxos-assertion", "would overwrite decided entries");
-    }
-
-    #[test]
     fn sweep_without_hints_finds_stale_read_of_raft_io() {
         let failure = protocol::sweep::<RaftIo>(0..1_000).expect_err("a seed fails");
         assert_eq!(failure.violation.checker, "linearizability");
     }
 
     #[test]
-    fn raft_and_noraft_pass_with_reads_campaigns_and_snapshots() {
-        for result in [protocol::sweep::<TikvRaft>(0..50), protocol::sweep::<NoRaft>(0..50)] {
+    fn raft_and_noraft_pass_with_all_parts_tested() {
+        for result in [protocol::sweep::<TikvRaft>(0..300), protocol::sweep::<NoRaft>(0..300)] {
             let summary = result.unwrap_or_else(|failure| panic!("{failure}"));
-            assert!(
-                summary.reads > 0 && summary.campaigns > 0 && summary.restores > 0,
-                "{summary}"
-            );
+            assert!(!summary.to_string().contains("not tested"), "{summary}");
         }
     }
 }

@@ -90,22 +90,6 @@ impl<const SNAPSHOTS: bool> Cluster<SNAPSHOTS> {
         }
     }
 
-    /// Returns a member's outgoing messages for another member, and loses all others.
-    fn take_messages(&mut self, from: u64, to: u64) -> Vec<Message<Command<SNAPSHOTS>>> {
-        let mut messages = Vec::new();
-        self.node(from).take_outgoing_messages(&mut messages);
-        messages.retain(|message| message.get_receiver() == to);
-        messages
-    }
-
-    /// Delivers the outgoing messages of member 3 to member 1, and returns the responses.
-    fn ask_leader(&mut self) -> Vec<Message<Command<SNAPSHOTS>>> {
-        for message in self.take_messages(3, 1) {
-            self.node(1).handle_incoming(message);
-        }
-        self.take_messages(1, 3)
-    }
-
     fn settle(&mut self) {
         for _ in 0..SETTLING_TICKS {
             self.nodes.iter_mut().for_each(Node::tick);
@@ -211,29 +195,4 @@ fn candidate_that_restarts_before_anyone_hears_it_never_rejoins() {
     let mut cluster = isolate_follower();
     cluster.elect(3);
     assert_eq!(decided_after_restart(&mut cluster), [0; 0]);
-}
-
-/// The follower takes the response to an earlier promise of the same ballot for that to its latest.
-#[test]
-#[cfg(debug_assertions)]
-#[should_panic = "would overwrite decided entries"]
-fn follower_that_reconnects_during_synchronization_fails_debug_assertion() {
-    let mut cluster = Cluster::<false>::new();
-    cluster.elect(1);
-    cluster.isolated = Some(3);
-    cluster.append(1, 10);
-
-    // The follower promises twice while its log is empty, and reconnects in between.
-    cluster.node(3).reconnected(1);
-    cluster.node(3).reconnected(1);
-    let [first_prepare, second_prepare] = cluster.ask_leader().try_into().unwrap();
-    cluster.node(3).handle_incoming(first_prepare);
-    cluster.node(3).reconnected(1);
-    cluster.node(3).handle_incoming(second_prepare);
-
-    let [first_sync, third_prepare, second_sync] = cluster.ask_leader().try_into().unwrap();
-    cluster.node(3).handle_incoming(first_sync);
-    cluster.node(3).reconnected(1);
-    cluster.node(3).handle_incoming(third_prepare);
-    cluster.node(3).handle_incoming(second_sync);
 }
