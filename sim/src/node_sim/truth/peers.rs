@@ -269,16 +269,13 @@ impl Truth<'_> {
             })?;
         }
 
-        // A learner hears from a voter only once that has a problem.
-        let configuration = configurations::latest_committed();
-        let voters = configuration.voters();
-        let is_learner = configuration.member(id).is_some() && !voters.contains(&id);
-        let must_know = core.role == "leader" || (is_learner && configuration.is_settled());
+        let is_leader = core.role == "leader";
+        let voters = configurations::latest_committed().voters();
         let unknown = failed.iter().filter(|node| voters.contains(node)).find(|node| {
             let is_heard = routes.as_ref().is_some_and(|routes| reaches(routes, id, **node));
-            must_know && is_heard && !cluster::knows_failed_disk(id, **node)
+            is_leader && is_heard && !cluster::knows_failed_disk(id, **node)
         });
-        unless(unknown.is_some(), "the member counts on a failed disk")
+        unless(unknown.is_some(), "the leader counts on a failed disk")
     }
 
     /// Returns whether the running members that are not `lost` are a fully connected quorum.
