@@ -186,7 +186,7 @@ test("a search shows its progress, and can be stopped", async () => {
   await page.getByText("Running seed").waitFor();
 
   const closed = page.workers().map((worker) => new Promise((done) => worker.on("close", done)));
-  assert.equal(await press("Stop"), "Stopped.");
+  assert.equal(await press("Stop"), `Stopped at seed ${await page.inputValue("#first-seed")}.`);
   assert.notEqual((await Promise.all(closed)).length, 0);
 });
 
@@ -196,6 +196,8 @@ test("a line that does not run as written is pointed out", async () => {
   assert.match(verdict, /No rule is broken, but line 11: .* no leader/);
   assert.equal(await page.evaluate("getSelection().toString()"), "at 0s remove-leader");
   assert.doesNotMatch(await viewer().locator("body").innerText(), /BROKEN|violation/);
+
+  assert.match(await open({ schedule: "holm-schedule 5\nlink none" }), /schedule may prevent that/);
 
   // An older file skips such a line, and passes.
   const older = `${readFileSync("sim/tests/schedules/core.schedule", "utf8")}at 0s remove-leader`;
@@ -244,6 +246,12 @@ test("a changed input ends the verdict and the link, and survives Back", async (
   await page.locator("#lessons a[aria-current]").waitFor({ state: "detached" });
   assert.equal(await page.inputValue("#schedule"), edited);
   assert.equal(await page.inputValue("#mutation"), "AckByIndex");
+
+  await page.fill("#schedule", `${edited} Nor this.`);
+  await press("Run this seed");
+  await page.goBack();
+  await page.getByText("This is seed").waitFor({ state: "detached" });
+  assert.equal(await page.inputValue("#schedule"), `${edited} Nor this.`);
 });
 
 test("a link that was cut says so", async () => {

@@ -83,6 +83,8 @@ mistakes! {
     CommitNeedsAll,
     /// A leader confirms a read with every member.
     ReadNeedsAll,
+    /// A leader starts a new election now and then, unless it hears from every member.
+    LeadershipNeedsAll,
     /// A candidate counts its votes only when one arrives, so a sole member never leads.
     OwnVoteNotCounted,
     /// A leader sends only when it has a new command or read.

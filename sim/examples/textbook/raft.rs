@@ -126,6 +126,9 @@ impl Protocol for Textbook {
         match self.role {
             _ if self.timer > 0 => {}
             Role::Leader if makes(NoHeartbeats) => self.reset_election_timer(),
+            Role::Leader if makes(LeadershipNeedsAll) && self.misses_follower() => {
+                self.expire_election_timer(out);
+            }
             Role::Leader => self.broadcast(out),
             _ => _ = self.expire_election_timer(out),
         }
@@ -340,7 +343,7 @@ impl Textbook {
         self.led_term = Some(self.term);
         for follower in self.followers.values_mut() {
             let matched = if makes(MatchIndexKept) { follower.matched } else { 0 };
-            *follower = Follower { sent_after: self.log.last().index, matched, round: 0 };
+            *follower = Follower { sent_after: self.log.last().index, matched, round: self.round };
         }
 
         // §5.4.2: only an entry of its own term lets a leader commit the earlier ones.
@@ -412,6 +415,12 @@ impl Textbook {
     fn has_quorum(&self, needs_all: Mistake, test: impl Fn(&Follower) -> bool) -> bool {
         let followers = self.followers.values().filter(|follower| test(follower));
         self.is_quorum(1 + followers.count(), needs_all)
+    }
+
+    fn misses_follower(&self) -> bool {
+        const ROUNDS_MAX: u64 = 8;
+
+        self.followers.values().any(|follower| follower.round + ROUNDS_MAX < self.round)
     }
 
     fn is_own_entry(&self, index: u64) -> bool {

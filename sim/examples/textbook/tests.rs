@@ -37,6 +37,7 @@ fn raft_that_is_safe_but_does_not_work_fails() {
         (Mistake::ElectionNeedsAll, "no new command in 30s without member"),
         (Mistake::CommitNeedsAll, "no new command in 30s without member"),
         (Mistake::ReadNeedsAll, "no read has been served in 30s without member"),
+        (Mistake::LeadershipNeedsAll, "s without member"),
         (Mistake::OwnVoteNotCounted, "the voters are 1, led by no member"),
         (Mistake::NoHeartbeats, "leaders have been elected"),
         (Mistake::HeartbeatDoesNotCommit, "of its leader's"),

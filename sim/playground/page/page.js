@@ -10,7 +10,7 @@ import { fragmentOf, readFragment } from "./address.js";
  * @typedef {{ kind: "run", schedule: string, violation: [string, string] | null, blames_schedule: boolean, remarks: string[], viewer: string | null }} Run
  * @typedef {{ kind: "found", seed: number, schedule: string }} Found
  * @typedef {{ kind: "mutations", mutations: [string, string][] }} Mutations
- * @typedef {Run | Found | Mutations | { kind: "progress", text: string } | { kind: "error", text: string }} Reply
+ * @typedef {Run | Found | Mutations | { kind: "progress", text: string, seed: number | null } | { kind: "error", text: string }} Reply
  */
 
 const SCHEDULE_CHARACTERS_MAX = 500_000;
@@ -117,6 +117,15 @@ function showMistake(text) {
   setStatus("error", text);
 }
 
+/**
+ * @param {string} text
+ * @param {number | null} seed The seed of a search, from which it continues after a stop.
+ */
+function showProgress(text, seed) {
+  if (seed !== null) firstSeed.valueAsNumber = seed;
+  setStatus("running", text);
+}
+
 /** @param {Run} run */
 function showRun(run) {
   if (inputs.seed !== undefined) editor.value = run.schedule;
@@ -130,6 +139,12 @@ function showRun(run) {
 
   if (run.blames_schedule) {
     showMistake(`Change or remove a line of the schedule. No rule is broken, but ${message}.`);
+  } else if (checker === "liveness" && inputs.rule === "restored" && inputs.seed === undefined) {
+    const causes = "missing or slow links, or wiped disks";
+    setStatus(
+      "error",
+      `The cluster makes no progress, although it has all its rules. The schedule may prevent that, as with ${causes}.`,
+    );
   } else {
     setStatus(checker ? "broken" : "passed", `${describeOrigin()}${condition}, ${verdict}.`);
   }
@@ -188,7 +203,7 @@ function send(request) {
 
 /** @param {Reply} reply */
 function receive(reply) {
-  if (reply.kind === "progress") setStatus("running", reply.text);
+  if (reply.kind === "progress") showProgress(reply.text, reply.seed);
   else if (reply.kind === "error") showMistake(reply.text);
   else if (reply.kind === "found") runWith({ schedule: reply.schedule, from: String(reply.seed) });
   else if (reply.kind === "run") showRun(reply);
@@ -271,6 +286,9 @@ function runWith(changes) {
 /** @param {SubmitEvent} event */
 function useSeed(event) {
   event.preventDefault();
+
+  // The seed replaces the schedule, so Back must return even to one that has not run.
+  isDraft = false;
   const blank = { lesson: undefined, seed: undefined, from: undefined, schedule: undefined };
   if (event.submitter === byId("run-seed")) {
     runWith({ ...blank, rule: "broken", seed: String(firstSeed.valueAsNumber) });
@@ -341,8 +359,6 @@ function readAddress() {
 
 function openAddress() {
   const named = readAddress();
-  isAwaited = false;
-
   if (typeof named === "string") {
     showInputs({ mutation: inputs.mutation, rule: "broken", checkers: "all" });
     isAwaited = true;
@@ -352,7 +368,8 @@ function openAddress() {
 
   // Only a lesson as it was written is clear without its verdict.
   showInputs(named);
-  if (location.hash.includes("&")) workbench.open = true;
+  isAwaited = !/^(#lesson=[^&]*)?$/.test(location.hash);
+  workbench.open ||= isAwaited;
   if (named.seed ?? named.from) firstSeed.value = named.seed ?? named.from ?? "";
   runInputs();
 }
@@ -372,6 +389,7 @@ function start({ mutations }) {
   // A lesson's text describes only its own bug.
   mutationMenu.addEventListener("change", () => {
     edit({ mutation: mutationMenu.value, rule: "broken", lesson: undefined });
+    mutationMenu.scrollIntoView({ block: "nearest" });
   });
   guaranteesOnly.addEventListener("change", () => {
     edit({ checkers: guaranteesOnly.checked ? "guarantees" : "all" });
@@ -387,7 +405,8 @@ function start({ mutations }) {
   byId("share").addEventListener("click", share);
   byId("stop").addEventListener("click", () => {
     isDraft = true;
-    setStatus("idle", "Stopped.");
+    const isSearch = inputs.seed === undefined && inputs.schedule === undefined;
+    setStatus("idle", isSearch ? `Stopped at seed ${firstSeed.value}.` : "Stopped.");
   });
   addEventListener("hashchange", openAddress);
   openAddress();

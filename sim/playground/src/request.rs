@@ -55,6 +55,8 @@ pub(crate) enum Reply {
     /// Another reply follows.
     Progress {
         text: String,
+        /// The seed that a search has reached.
+        seed: Option<u64>,
     },
     /// The result of a search, which the page then runs like any other schedule.
     Found {
@@ -92,7 +94,8 @@ impl Request {
             Self::Schedule { rules, text, shrunk_from } => {
                 let plan = Plan::parse(&text).map_err(|error| format!("The schedule, {error}."))?;
                 let seconds = plan.settings.faults_end.div_ceil(SECOND);
-                post(Reply::Progress { text: format!("Simulating {seconds} s of faults.") });
+                let text = format!("Simulating {seconds} s of faults.");
+                post(Reply::Progress { text, seed: None });
 
                 let origin = shrunk_from.map(|seed| format!("shrunk from seed {seed}"));
                 rules.apply(|| show(&plan, &rules, origin))
@@ -123,7 +126,8 @@ fn run(plan: Plan) -> Outcome {
 fn search(first_seed: u64, post: fn(Reply)) -> Result<Reply, String> {
     for seed in first_seed..=u64::MAX {
         let passed = seed - first_seed;
-        post(Reply::Progress { text: format!("Running seed {seed}; {passed} have passed.") });
+        let text = format!("Running seed {seed}; {passed} have passed.");
+        post(Reply::Progress { text, seed: Some(seed) });
 
         let plan = generate(seed);
         let mut report = |ShrinkProgress { tried, actions, .. }| {
@@ -131,7 +135,7 @@ fn search(first_seed: u64, post: fn(Reply)) -> Result<Reply, String> {
                 "Seed {seed} fails. Shrinking: {actions} actions are left after {tried} of at most \
                  {SHRINK_TRIES} runs."
             );
-            post(Reply::Progress { text });
+            post(Reply::Progress { text, seed: Some(seed) });
         };
 
         if let Some(shrunk) = shrink_with_progress(&run, &plan, SHRINK_TRIES, &mut report) {
@@ -166,7 +170,8 @@ fn show(plan: &Plan, rules: &Rules, origin: Option<String>) -> Result<Reply, Str
 fn remarks(plan: &Plan, outcome: &Outcome) -> Vec<String> {
     let mut remarks = outcome.trace.warnings().to_vec();
     if outcome.elections == 0 && outcome.micros > plan.settings.faults_end {
-        remarks.push("No leader was elected; check that links connect a majority.".into());
+        let causes = "links must connect a majority, with round trips below the election timeout";
+        remarks.push(format!("No leader was elected; {causes}."));
     }
     if outcome.events > VIEWED_EVENTS_MAX {
         remarks.push("It has too many events for the viewer; shorten it.".into());

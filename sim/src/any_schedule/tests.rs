@@ -146,6 +146,7 @@ fn errors_name_line_cause_and_fix() {
         (EXACT, "set check_quorum off", "also write `set pre_vote off`"),
         (EXACT, "set election_timeout 150ms..155ms", "which `set tick` changes"),
         (EXACT, "set election_timeout 200ms..100ms", "below the shortest"),
+        (EXACT, "set minority leader", "needs `--black-box` or a program"),
         (EXACT, "set slow_leader 1s", "needs `benchmark_clients`"),
         ("holm-node-schedule 3\n", "set voters 4", "needs as many `members`"),
         (NODE, "link from=1 to=4", "members are 1 to 3"),

@@ -37,7 +37,7 @@ pub(super) struct Check {
 impl Check {
     /// Runs the seeds up to the first failure.
     pub(super) fn run(self) -> CommandResult {
-        let subject = self.program.launch()?;
+        let subject = self.program.launch(self.scope())?;
 
         let style = ProgressStyle::with_template("{bar:40} {pos}/{len} seeds, {eta}");
         let bar = ProgressBar::new(self.seeds.end - self.seeds.start)
@@ -72,6 +72,13 @@ impl Check {
         if self.no_restarts { scope.without_restarts() } else { scope }
     }
 
+    /// Names a seed with the options that it needs to give the same run.
+    fn describe_source(&self, seed: u64) -> String {
+        let members = self.members.map(|members| format!(" --members {members}"));
+        let restarts = if self.no_restarts { " --no-restarts" } else { "" };
+        format!("shrunk from seed {seed}{}{restarts}", members.unwrap_or_default())
+    }
+
     /// Shrinks a failing plan, prints it, and saves it with its page.
     fn report_failure(
         &self,
@@ -91,15 +98,17 @@ impl Check {
         save_schedule(&original, &origin, &path)?;
 
         let shrunk = subject.shrink(plan, self.scope(), self.tries)?;
+        let source = self.describe_source(seed);
+        save_schedule(&shrunk, &format!("{source}; {origin}"), &path)?;
+
         let mut trace = trace_failure(subject, &shrunk)?;
         trace.provenance = provenance();
-        save_schedule(&shrunk, &format!("shrunk from seed {seed}; {origin}"), &path)?;
 
         let label = holm_sim_core::trace::failure_label(shrunk.checker);
         print(&format!("seed {seed}: {label}: {}: {}\n", shrunk.checker, shrunk.says))?;
         print(&format!("{}\n{}\n", last_log_lines(&trace), shrunk.plan.text()))?;
 
-        let page = view::page_with_origin(&trace.json(), Some(&format!("shrunk from seed {seed}")));
+        let page = view::page_with_origin(&trace.json(), Some(&source));
         let page = page.map_err(|error| error.to_string())?;
         save_page(&page, &path.with_extension("html"))?;
 
@@ -116,27 +125,36 @@ impl Check {
 
 /// Returns the trace of a failure. Fails if tracing changes the run, which only `describe` can do.
 fn trace_failure(subject: &Subject, failure: &Shrunk<Plan>) -> Result<Trace, String> {
+    // A later clause may quote the program's standard error, which can have a time in it.
+    let is_same = |says: &str| says.split(';').next() == failure.says.split(';').next();
+
     let outcome = subject.run(&failure.plan, Tracing::Kept)?;
     match outcome.violation {
-        Some(traced) if traced.says == failure.says => Ok(outcome.trace),
+        Some(traced) if is_same(&traced.says) => Ok(outcome.trace),
         other => Err(format!(
             "the run ends differently with a trace, for which the program also gets `describe`; \
-             that request must change nothing, and draw no random number\n  without a trace: {}: \
-             {}\n  with a trace:    {}",
+             that request must succeed, change nothing, and draw no random number\n  \
+             without a trace: {}: {}\n  with a trace:    {}\n{}",
             failure.checker,
             failure.says,
             other.map_or("it passes".to_owned(), |violation| violation.to_string()),
+            last_log_lines(&outcome.trace),
         )),
     }
 }
 
-/// Returns the log lines that directly precede a trace's violation, such as a stack trace.
+/// Returns the log lines that directly precede a trace's violation. A crash keeps its whole stack
+/// trace, whose cause may be at either end.
 fn last_log_lines(trace: &Trace) -> String {
-    const LINES_MAX: usize = 40;
+    const LINES_MAX: usize = 10;
+
+    let mut events = trace.lines().iter().rev().map(|line| &line.what);
+    let is_crash =
+        matches!(events.next(), Some(TraceEvent::Violation { checker: "own assertions", .. }));
 
     let mut lines = Vec::new();
-    for line in trace.lines().iter().rev().skip(1).take(LINES_MAX) {
-        let TraceEvent::Said { node, says } = &line.what else { break };
+    for event in events.take(if is_crash { usize::MAX } else { LINES_MAX }) {
+        let TraceEvent::Said { node, says } = event else { break };
         lines.push(format!("  member {node}: {says}\n"));
     }
     lines.into_iter().rev().collect()

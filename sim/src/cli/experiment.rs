@@ -4,7 +4,7 @@ use super::CommandResult;
 use super::subject::{ProgramOptions, Subject};
 use clap::Args;
 use holm_sim::experiment::{self, Experiment};
-use holm_sim::protocol::{Holm, ProgramMember};
+use holm_sim::protocol::{Holm, ProgramMember, Scope};
 use holm_sim::trace::Trace;
 use holm_sim_core::cli::print;
 use holm_sim_core::cli::provenance;
@@ -54,7 +54,7 @@ pub(super) fn run(options: Options) -> CommandResult {
     // Fail before the runs, which may take long.
     std::fs::create_dir_all(&out).map_err(unwritable)?;
 
-    let subject = options.program.launch()?;
+    let subject = options.program.launch(Scope::default())?;
     if let Some(seed) = view {
         let index = find_scenario(&experiment, scenario.as_deref())?;
         let trace = trace(&experiment, &subject, index, seed)?.json();

@@ -68,7 +68,10 @@ impl AnySimulator {
         if let Some(error) = self.generation_error.get() {
             return Err(error.clone());
         }
-        self.subject.get_or_init(|| self.program.launch()).as_ref().map_err(String::clone)
+        self.subject
+            .get_or_init(|| self.program.launch(Scope::default()))
+            .as_ref()
+            .map_err(String::clone)
     }
 
     /// Returns the plan of a seed of `check`. After an error, any plan will do, because none runs.
@@ -179,7 +182,7 @@ impl Simulator for AnySimulator {
         }
 
         if self.black_box {
-            return Plan::parse(text).map(AnySchedule::from_core);
+            return Plan::parse_for_black_box(text).map(AnySchedule::from_core);
         }
         AnySchedule::parse(text)
     }

@@ -34,13 +34,13 @@ impl ProgramOptions {
     }
 
     /// Starts the program, if there is one.
-    pub(super) fn launch(&self) -> Result<Subject, String> {
+    pub(super) fn launch(&self, scope: Scope) -> Result<Subject, String> {
         if !self.is_given() {
             return Ok(Subject::Holm);
         }
 
         let timeout = self.response_timeout.unwrap_or(RESPONSE_TIMEOUT);
-        Program::launch(&self.command, timeout).map(Subject::Program)
+        Program::launch(&self.command, timeout, scope).map(Subject::Program)
     }
 
     /// Returns the arguments that select the same subject for `replay`, quoted for a shell.

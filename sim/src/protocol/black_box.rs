@@ -151,6 +151,8 @@ pub(crate) struct Cluster<P: Protocol> {
     pub(crate) trace: Trace,
     machines: Vec<Machine<P>>,
     pub(crate) observer: Observer,
+    /// Whether any member has started a write.
+    has_persisted: bool,
     /// What the members have shown since the nemesis last looked, if the run has one.
     signs: Option<Vec<Sign>>,
     /// Each message with the time at which it was sent, if the run may redeliver some.
@@ -190,6 +192,7 @@ impl<P: Protocol> Cluster<P> {
             trace: Trace::default(),
             machines: (0..count).map(machine).collect(),
             observer: Observer::new(count),
+            has_persisted: false,
             signs: None,
             sent: None,
             plan,
@@ -562,6 +565,7 @@ impl<P: Protocol> Cluster<P> {
             return;
         }
 
+        self.has_persisted = true;
         process.syncing = process.pending.len();
         let event = Event::Synced(member, machine.starts);
         self.show(Sign::Wrote(member));

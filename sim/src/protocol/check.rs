@@ -126,14 +126,12 @@ pub fn generate<P: Protocol>(seed: u64) -> (Outcome, Plan) {
 
 /// Like [`generate`], within a scope.
 pub fn generate_with<P: Protocol>(seed: u64, scope: Scope) -> (Outcome, Plan) {
-    const USUAL_MEMBERS: u64 = 3;
-
     // A protocol may refuse to start alone. That is no failure, unless the caller asks for it.
     let (outcome, plan) = black_box::explore::<P>(seed, scope);
     let has_panicked = outcome.violation.as_ref().is_some_and(|it| it.checker == "own assertions");
     if has_panicked && outcome.micros == 0 && plan.settings.members == 1 && scope.members.is_none()
     {
-        return black_box::explore::<P>(seed, scope.with_members(USUAL_MEMBERS));
+        return black_box::explore::<P>(seed, scope.with_members(Scope::USUAL_MEMBERS));
     }
     (outcome, plan)
 }

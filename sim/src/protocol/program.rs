@@ -46,9 +46,15 @@ impl Program {
     ///
     /// # Errors
     /// Fails if the program does not answer its first `start`, or if it is not the first program.
-    pub fn launch(command: &[String], response_timeout: Duration) -> Result<Self, String> {
+    pub fn launch(
+        command: &[String],
+        response_timeout: Duration,
+        scope: Scope,
+    ) -> Result<Self, String> {
         let pool = Pool::install(command, response_timeout)?;
-        let needs_ordered_links = member::probe(pool)?.contains(&Extension::OrderedLinks);
+        let needs_ordered_links =
+            member::probe(pool, scope.members.unwrap_or(Scope::USUAL_MEMBERS))?
+                .contains(&Extension::OrderedLinks);
         let name = command.join(" ");
         Ok(Self { pool, name, needs_ordered_links, generated_seeds: AtomicU64::new(0) })
     }

@@ -11,6 +11,8 @@ pub struct Scope {
 impl Scope {
     /// The size of the largest cluster.
     pub const MEMBERS_MAX: u64 = 9;
+    /// The size that any protocol should accept.
+    pub(super) const USUAL_MEMBERS: u64 = 3;
 
     /// Gives each seed this many members, instead of one to five.
     ///

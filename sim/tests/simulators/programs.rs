@@ -98,7 +98,8 @@ fn check_reports_invalid_description_before_any_seed() {
 
 #[test]
 fn check_with_crashing_program_saves_shrunk_failure_with_stderr() {
-    let crash = "echo first >&2; echo last >&2; exit 3";
+    // The process id differs between runs, as a time would.
+    let crash = "echo first >&2; echo last $$ >&2; exit 3";
     let checked = run_script("check --tries 20", "now_millis", crash);
     checked.assert(1, &["own assertions", "exits (exit status: 3)", ": first\n", " replay fail"]);
     let page = read_file("failures/own-assertions-0.html");

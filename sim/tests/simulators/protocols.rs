@@ -402,6 +402,16 @@ fn message_at_the_end_of_a_pause_follows_the_deferred_ones() {
 }
 
 #[test]
+fn failure_after_a_restart_without_any_write_has_a_hint() {
+    let has_hint = |steps: &str| {
+        let schedule = format!("holm-schedule 5\nset members 2\nset recovery_timeout 0s\n{steps}");
+        let outcome = protocol::run::<Counter>(&schedule, Tracing::Off).unwrap();
+        outcome.violation.unwrap().says.contains("--no-restarts")
+    };
+    assert_eq!([has_hint(""), has_hint("at 1s kill member=2 for=1ms")], [false, true]);
+}
+
+#[test]
 fn redelivery_brings_the_messages_of_its_period_even_if_they_were_lost() {
     let run = |period| {
         let schedule = format!(

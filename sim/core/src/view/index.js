@@ -330,7 +330,7 @@ export function describe(line) {
     case "note":
       return line.says;
     case "said":
-      return line.node ? `${line.node} logs ${line.says}` : line.says;
+      return line.node ? `${line.node} says: ${line.says}` : line.says;
     case "asks":
       if (!known.keys) {
         const request = line.what === "read" ? "read" : `command ${line.value}`;

@@ -391,7 +391,7 @@ class View {
       const isVote = line.e === "sent" && line.kind === "voted";
       return majors.has(position) || isVote || line.e === "asks" || line.e === "answered";
     });
-    const positions = new Set([...events.slice(-LISTED_MAX), ...remarks.keys()]);
+    const positions = new Set([...events.slice(-LISTED_MAX), ...remarks.keys(), lines.length - 1]);
 
     const items = [...positions]
       .toSorted((a, b) => a - b)
@@ -589,9 +589,13 @@ if (lines[0].world === "protocol") {
   known.keys = false;
   known.logs = lines.some((line) => line.e === "member" && line.last > 0);
   known.durability = lines.some((line) => line.e === "member" && line.durable > 0);
+  byId("no-logs").hidden = known.logs;
   byId("log-key").hidden = !known.durability;
   byId("short-log-key").hidden = known.durability || !known.logs;
 }
+
+// In a frame, the address is that of another page.
+byId("address-hint").hidden = window.parent !== window;
 
 const view = new View(lines, classes);
 view.listen();

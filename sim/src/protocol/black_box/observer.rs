@@ -29,6 +29,8 @@ pub(crate) struct Observer {
     log: Vec<(usize, usize)>,
     /// The number of commands that each member's current process has committed.
     positions: Vec<usize>,
+    /// The same at its latest commit, and so without any snapshot that it has restored since.
+    commit_positions: Vec<usize>,
     /// The number of attempts before each member's current process started.
     attempts_at_start: Vec<usize>,
     /// The term in which each member considers itself the leader.
@@ -51,6 +53,7 @@ impl Observer {
             acknowledged: 0,
             log: Vec::new(),
             positions: vec![0; members],
+            commit_positions: vec![0; members],
             attempts_at_start: vec![0; members],
             claims: vec![None; members],
             elections: BTreeMap::new(),
@@ -67,6 +70,11 @@ impl Observer {
     /// Returns the number of commands in a member's state.
     pub(super) fn position(&self, member: usize) -> usize {
         self.positions[member]
+    }
+
+    /// Returns the position of the latest command that a member's current process has committed.
+    pub(super) fn commit_position(&self, member: usize) -> usize {
+        self.commit_positions[member]
     }
 
     /// Returns the number that the next command or read gets.
@@ -155,6 +163,7 @@ impl Observer {
 
         // The first member to reach a position sets the command that all others must commit there.
         self.positions[member] += 1;
+        self.commit_positions[member] = position + 1;
         if position == self.log.len() {
             self.log.push((number, member));
             self.attempts[number].position = NonZeroUsize::new(position + 1);
@@ -265,6 +274,7 @@ impl Observer {
     /// start, and owes no response to earlier requests.
     pub(super) fn on_stop(&mut self, now: u64, member: usize) {
         self.positions[member] = 0;
+        self.commit_positions[member] = 0;
         self.claims[member] = None;
         self.attempts_at_start[member] = self.attempts.len();
         self.track_leaderless(now);

@@ -17,10 +17,8 @@ impl<P: Protocol> Cluster<P> {
         &self,
         action: &Action,
     ) -> Result<Vec<Envelope<P::Message>>, &'static str> {
-        let (&Action::Redeliver { from, to, age, period }, Some(sent)) = (action, &self.sent)
-        else {
-            return Err(deviation::NEEDS_BLACK_BOX);
-        };
+        let &Action::Redeliver { from, to, age, period } = action else { return Ok(Vec::new()) };
+        let sent = self.sent.as_ref().ok_or(deviation::NEEDS_BLACK_BOX)?;
 
         let first = sent.partition_point(|(time, _)| self.now - time > age);
         let end = self.now.saturating_add(period).saturating_sub(age);

@@ -134,8 +134,13 @@ impl<P: Protocol> Run<P> {
         });
 
         self.count_cluster();
+        let mut violation = result.flatten().err();
+        if self.coverage.others.contains_key(EventName::RESTARTS) && !self.cluster.has_persisted {
+            let hint = "no member has persisted anything, so try `check --no-restarts`";
+            violation = violation.map(|violation| violation.with_context(hint));
+        }
+
         let Cluster { mut trace, observer, now, scheduled, .. } = self.cluster;
-        let violation = result.flatten().err();
         if let Some(Violation { checker, says }) = &violation {
             trace.record(now, || TraceEvent::Violation { checker, says: says.clone() });
         }

@@ -48,10 +48,10 @@ pub(super) fn take_crash() -> Option<Crash> {
 }
 
 /// Starts a member outside any run, and returns the options of the program.
-pub(super) fn probe(pool: &Pool) -> Result<Vec<Extension>, String> {
+pub(super) fn probe(pool: &Pool, members: u64) -> Result<Vec<Extension>, String> {
     let setup = Setup {
         id: 1,
-        members: 3,
+        members,
         witness: None,
         seed: 0,
         tick_millis: 10,

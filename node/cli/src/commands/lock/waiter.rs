@@ -226,7 +226,7 @@ impl<'a> Waiter<'a> {
                 continue;
             }
 
-            // After `--wait`, the timer runs on although the queue moves. Nobody has missed a turn.
+            // After `--wait`, the timer runs on although the queue moves. No turn was missed.
             is_moving_late |= has_moved;
             if now() >= since + turn_timeout(ahead.len()) {
                 return Ok(Turn::Own { missed: if is_moving_late { Vec::new() } else { ahead } });

@@ -103,7 +103,8 @@ settings! {
     /// If the cluster has a witness and is redundant, a whole island stays down.
     keep_down: bool = false;
     /// For a black box: the time for which one leader must last after the faults, without any
-    /// request. All members must then have committed what it has. With 0, requests begin at once.
+    /// request. All members must then have committed what it has. The same applies again after the
+    /// loss of a `minority`. With 0, there is no such phase.
     idle: u64 = 0, Micros in 0..=1_000_000_000;
     /// For a black box: the largest minority is killed at the end, and the others must go on. It
     /// consists of `followers`, or includes the `leader`.

@@ -13,7 +13,7 @@ use super::{Link, Plan, Settings, Step};
 use crate::common::schedule::cluster::{self, FROM, ID, ISLAND, JITTER, LATENCY, MemberLines, TO};
 use crate::common::schedule::expectation::Expectation;
 use crate::common::schedule::settings::AnySettings;
-use crate::common::schedule::text::{File, Format, Pairs, step_line};
+use crate::common::schedule::text::{File, Format, Pairs, Problem, step_line};
 use crate::common::schedule::{Site, TextError};
 use crate::common::units::SECOND;
 
@@ -82,8 +82,22 @@ impl Plan {
 
     /// Parses and validates a schedule file of any version.
     pub fn parse(text: &str) -> Result<Self, TextError> {
+        Self::parse_with(text, |plan| {
+            plan.validate_for_holm().and(plan.validate_for_own_simulator())
+        })
+    }
+
+    /// Like [`parse`](Self::parse), for Holm's core as a black box.
+    pub fn parse_for_black_box(text: &str) -> Result<Self, TextError> {
+        Self::parse_with(text, Self::validate_for_holm)
+    }
+
+    fn parse_with(
+        text: &str,
+        validate: fn(&Self) -> Result<(), Problem>,
+    ) -> Result<Self, TextError> {
         let plan = Self::parse_for_any_protocol(text)?;
-        if let Err(problem) = plan.validate_for_holm() {
+        if let Err(problem) = validate(&plan) {
             return Err(FORMAT.read(text)?.locate(problem));
         }
         Ok(plan)

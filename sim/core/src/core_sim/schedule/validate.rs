@@ -1,7 +1,7 @@
 //! Checks the constraints that span several lines of a schedule.
 
 use super::settings::FAULTS_END_MAX;
-use super::{Action, Plan, Settings};
+use super::{Action, Minority, Plan, Settings};
 use crate::common::schedule::deviation::AFTER_FAULTS_END;
 use crate::common::schedule::text::{Item, Problem};
 use crate::common::schedule::value::Unit;
@@ -20,6 +20,17 @@ impl Plan {
             return Err(Item::Setting("check_quorum").problem(what));
         }
         Ok(())
+    }
+
+    /// Refuses the settings that only a black box has, if the plan must run as written.
+    pub(super) fn validate_for_own_simulator(&self) -> Result<(), Problem> {
+        const NEED: &str = "`--black-box` or a program";
+
+        let Settings { exact, idle, minority, .. } = self.settings;
+        cluster::check_effects(&[
+            ("idle", exact && idle > 0, NEED),
+            ("minority", exact && minority != Minority::None, NEED),
+        ])
     }
 
     pub(super) fn validate_for_any_protocol(&self) -> Result<(), Problem> {

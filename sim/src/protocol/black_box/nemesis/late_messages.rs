@@ -45,7 +45,7 @@ impl Nemesis {
         // A newer message often undoes the harm of an older one, so many periods are short.
         let count = usize::try_from(self.random.logarithmic(1..=MESSAGES_MAX));
         let chosen = &later[..later.len().min(count.expect("it is small"))];
-        let (Some(first), Some(last)) = (chosen.first(), chosen.last()) else { return };
+        let Some((first, last)) = chosen.first().zip(chosen.last()) else { return };
 
         let period = last.time + 1 - first.time;
         let senders: BTreeSet<_> = chosen.iter().map(|sent| sent.from).collect();

@@ -2,7 +2,7 @@
 
 use crate::common::random::Random;
 use crate::common::schedule::Site;
-use crate::common::units::MILLISECOND;
+use crate::common::units::{MILLISECOND, SECOND};
 use crate::protocol::{Protocol, Scope};
 use holm_sim_core::core_sim::schedule::{Link, Minority, Plan, SEED_MAX, Settings, Variation};
 
@@ -16,6 +16,9 @@ pub(super) const TIMEOUT: u64 = ELECTION_TICKS * TICK_MICROS;
 pub(super) const LATENCY: u64 = 2 * MILLISECOND;
 /// The time for which an idle leader must last: five of the longest election timeouts.
 const IDLE: u64 = 10 * TIMEOUT;
+/// The same in one of so many seeds, for a program that has longer timeouts of its own.
+const LONG_IDLE: u64 = 6 * SECOND;
+const LONG_IDLE_SEEDS: u64 = 50;
 
 /// Returns a plan without steps.
 pub(super) fn draw_plan<P: Protocol>(seed: u64, scope: Scope, random: &mut Random) -> Plan {
@@ -49,6 +52,9 @@ pub(super) fn draw_plan<P: Protocol>(seed: u64, scope: Scope, random: &mut Rando
         ..Settings::default()
     };
 
+    if seed % LONG_IDLE_SEEDS == LONG_IDLE_SEEDS - 1 {
+        settings.idle = LONG_IDLE;
+    }
     if scope.omits_minority {
         settings.minority = Minority::None;
     }

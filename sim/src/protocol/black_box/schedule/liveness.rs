@@ -28,7 +28,7 @@ impl<P: Protocol> Run<P> {
 
         // This comes first, because a new command would repair whatever a member has missed.
         if has_idle_phase {
-            self.check_idle_cluster()?;
+            self.check_idle_cluster(&[])?;
             self.begin_phase("liveness");
         }
         self.check_progress(&[])?;
@@ -40,10 +40,18 @@ impl<P: Protocol> Run<P> {
 
         self.begin_phase("minority");
         self.coverage.count_event(EventName::MINORITY);
+        let says = || format!("the simulator kills {} for good", describe::members(&minority));
+        self.cluster.trace.record(self.cluster.now, || TraceEvent::Note { says: says() });
         for member in &minority {
             self.cluster.crash(index_of_member(*member), u64::MAX);
         }
-        self.check_progress(&minority)
+        self.check_progress(&minority)?;
+
+        if has_idle_phase {
+            self.begin_phase("idle");
+            self.check_idle_cluster(&minority)?;
+        }
+        Ok(())
     }
 
     fn begin_phase(&mut self, phase: &'static str) {
@@ -58,14 +66,15 @@ impl<P: Protocol> Run<P> {
         Ok(())
     }
 
-    /// Waits without any request until a leader has lasted, and all members have caught up with it.
-    fn check_idle_cluster(&mut self) -> Result<(), Violation> {
+    /// Waits without any request until a leader has lasted, and all members but those that are
+    /// `down` have caught up with it.
+    fn check_idle_cluster(&mut self, down: &[u64]) -> Result<(), Violation> {
         let start = self.cluster.now;
         let patience = self.plan.settings.recovery_timeout + self.plan.settings.idle;
         let earlier_leaders = self.cluster.observer.elections.len();
         self.coverage.count_event(EventName::IDLE);
 
-        while let Some(problem) = self.find_idle_problem(start) {
+        while let Some(problem) = self.find_idle_problem(start, down) {
             let observer = &self.cluster.observer;
             let leaders = observer.elections.len() - earlier_leaders;
             let waited = self.cluster.now - start;
@@ -78,7 +87,7 @@ impl<P: Protocol> Run<P> {
                     continue;
                 }
             };
-            let says = format!("{problem} after {} without a fault or a request", duration(waited));
+            let says = format!("{problem} after an idle {}{}", duration(waited), without(down));
             return Err(observer.violation("liveness", &says));
         }
         Ok(())
@@ -86,9 +95,9 @@ impl<P: Protocol> Run<P> {
 
     /// Returns what a cluster that has been idle since `start` still lacks.
     ///
-    /// The measure is what the leader has committed, and not what anybody ever has. A leader that
-    /// appends no entry of its own learns that only with its first command (§5.4.2).
-    fn find_idle_problem(&self, start: u64) -> Option<String> {
+    /// The measure is what the leader's process has committed. A leader that appends no entry of
+    /// its own learns of earlier commits only with its first command (§5.4.2).
+    fn find_idle_problem(&self, start: u64, down: &[u64]) -> Option<String> {
         let observer = &self.cluster.observer;
         let Some(leader) = observer.leader() else { return Some("no member leads".to_owned()) };
 
@@ -103,11 +112,10 @@ impl<P: Protocol> Run<P> {
         }
 
         let position = |member| observer.position(index_of_member(member));
-        let lagging = self.members().find(|member| position(*member) < position(leader))?;
-        let [own, leaders] = [lagging, leader].map(position);
-        Some(format!(
-            "member {lagging} has committed only {own} of its leader's {leaders} commands"
-        ))
+        let goal = observer.commit_position(index_of_member(leader));
+        let lagging = self.members_but(down).find(|member| position(*member) < goal)?;
+        let own = position(lagging);
+        Some(format!("member {lagging} has committed only {own} of its leader's {goal} commands"))
     }
 
     /// Proposes commands until all members but those that are `down` have committed a new one.
@@ -121,11 +129,11 @@ impl<P: Protocol> Run<P> {
         // Reads are optional. A protocol that has served one must need only a majority for that.
         let tests_reads = !down.is_empty() && reads_before > 0;
 
+        let mut commands = 0;
         loop {
             let observer = &self.cluster.observer;
             let position = |member| observer.position(index_of_member(member)) as u64;
-            let stuck =
-                self.members().find(|it| !down.contains(it) && position(*it) <= commits_before);
+            let stuck = self.members_but(down).find(|member| position(*member) <= commits_before);
             let problem = match stuck {
                 Some(member) => format!("member {member} has committed no new command"),
                 None if tests_reads && self.served_reads() == reads_before => {
@@ -135,11 +143,9 @@ impl<P: Protocol> Run<P> {
             };
 
             if self.cluster.now - start > timeout {
-                let mut says = format!("{problem} in {}", duration(timeout));
-                if !down.is_empty() {
-                    says += &format!(" without {}, a minority", describe::members(down));
-                }
-                return Err(observer.violation("liveness", &says));
+                let says = format!("{problem} in {}{}", duration(timeout), without(down));
+                let context = format!("leaders have been given {commands} commands in that time");
+                return Err(observer.violation("liveness", &says).with_context(context));
             }
 
             if let Some(leader) = observer.leader().filter(|_| tests_reads) {
@@ -147,6 +153,7 @@ impl<P: Protocol> Run<P> {
             }
 
             // A command of the minimum size, for whichever member leads.
+            commands += u64::from(self.cluster.available_leader().is_some());
             self.cluster.propose(None, 0)?;
             self.run_until_next_probe()?;
         }
@@ -163,16 +170,24 @@ impl<P: Protocol> Run<P> {
         let latest_election = self.cluster.observer.elections.last_key_value();
         let leader_index = latest_election.map_or(0, |(_, (member, _))| *member);
         let size = (self.cluster.machines.len() - 1) / 2;
-        self.members().cycle().skip(leader_index + skipped).take(size).collect()
+        (1..=self.plan.settings.members).cycle().skip(leader_index + skipped).take(size).collect()
     }
 
-    fn members(&self) -> std::ops::RangeInclusive<u64> {
-        1..=self.plan.settings.members
+    fn members_but(&self, down: &[u64]) -> impl Iterator<Item = u64> {
+        (1..=self.plan.settings.members).filter(|member| !down.contains(member))
     }
 
     fn served_reads(&self) -> u64 {
         self.coverage.others.get(EventName::READS).copied().unwrap_or(0)
     }
+}
+
+/// Returns the end of a message about a cluster whose members are `down`, if any are.
+fn without(down: &[u64]) -> String {
+    if down.is_empty() {
+        return String::new();
+    }
+    format!(" without {}, a minority", describe::members(down))
 }
 
 fn duration(micros: u64) -> String {
