@@ -346,11 +346,11 @@ fn page_of_failure_shows_the_lost_entries() {
     let page = browser::render(&scratch::directory().join("lesson.html"), "");
     let (shown, _) = page.split_once("<script").unwrap();
     for part in
-        ["check of python3 raft.py", "Log entries 2 to 3 are lost", "was committed with term 2"]
+        ["check of python3 raft.py", "Log entry 3, of term 2, is lost", "was committed with term 2"]
     {
         assert!(shown.contains(part), "{part}: {shown}");
     }
-    assert_eq!(shown.matches("class=\"cell lost\"").count(), 2, "{shown}");
+    assert_eq!(shown.matches("class=\"cell lost\"").count(), 1, "{shown}");
 }
 
 #[test]
