@@ -24,7 +24,6 @@
 //!
 //! [`Holm`] is the adapter for Holm's own core, and serves as an example.
 
-#[cfg_attr(not(feature = "cli"), expect(dead_code, reason = "parts serve only experiments"))]
 pub(crate) mod black_box;
 mod check;
 mod holm;
