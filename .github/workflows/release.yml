@@ -1,4 +1,4 @@
-# Checks a tag such as v0.1.4, builds its binaries, and attaches them to a draft release.
+# Checks a tag such as v0.2.0, builds its binaries, and attaches them to a draft release.
 name: release
 on:
   push:
@@ -13,7 +13,7 @@ jobs:
   checks:
     runs-on: ubuntu-24.04
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v6
         with:
           fetch-depth: 0
       - run: rustup toolchain install ${{ env.RUSTUP_TOOLCHAIN }} --profile default
@@ -33,12 +33,14 @@ jobs:
             native: macos-arm64
     runs-on: ${{ matrix.os }}
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v6
       - run: rustup toolchain install ${{ env.RUSTUP_TOOLCHAIN }} --profile default
       - run: cargo xtask dist ${{ matrix.binaries }}
+      - name: The tag names the version
+        run: test "v$(target/dist/holm-${{ matrix.native }} --version | cut -d ' ' -f 2)" = "$GITHUB_REF_NAME"
       - run: target/dist/holm-${{ matrix.native }} demo
       - run: target/dist/holm-sim-${{ matrix.native }} check --seeds 0..20 -- python3 sim/examples/raft.py
-      - uses: actions/upload-artifact@v4
+      - uses: actions/upload-artifact@v7
         with:
           name: ${{ matrix.os }}
           path: target/dist
@@ -49,10 +51,10 @@ jobs:
     permissions:
       contents: write
     steps:
-      - uses: actions/download-artifact@v4
+      - uses: actions/download-artifact@v7
         with:
           merge-multiple: true
       - run: sha256sum --check holm-*.sha256
-      - run: gh release create "$GITHUB_REF_NAME" --draft --repo "$GITHUB_REPOSITORY" holm-*
+      - run: gh release create "$GITHUB_REF_NAME" --draft --verify-tag --repo "$GITHUB_REPOSITORY" holm-*
         env:
           GH_TOKEN: ${{ github.token }}

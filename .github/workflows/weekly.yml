@@ -15,7 +15,7 @@ jobs:
     runs-on: ubuntu-24.04
     steps:
       # The upgrade needs the previous release's source.
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v6
         with:
           fetch-depth: 0
       - run: rustup toolchain install ${{ env.RUSTUP_TOOLCHAIN }} --profile default
@@ -23,7 +23,7 @@ jobs:
       - run: sudo sysctl kernel.apparmor_restrict_unprivileged_userns=0
       - run: .ci/full
       # A seed does not reproduce a failure of the load test, so its history is the only evidence.
-      - uses: actions/upload-artifact@v4
+      - uses: actions/upload-artifact@v7
         if: failure()
         with:
           name: failures
@@ -37,7 +37,7 @@ jobs:
         os: [ubuntu-24.04-arm, macos-latest]
     runs-on: ${{ matrix.os }}
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v6
       - run: rustup toolchain install ${{ env.RUSTUP_TOOLCHAIN }} --profile default
       # Exit code 3 means that the machine lacks what some tests need.
       - run: cargo xtask ignored || [ $? = 3 ]
@@ -46,7 +46,7 @@ jobs:
     runs-on: ubuntu-24.04
     steps:
       # The simulation of upgrades needs the first release's source.
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v6
         with:
           fetch-depth: 0
       - run: rustup toolchain install ${{ env.RUSTUP_TOOLCHAIN }} --profile default
@@ -55,7 +55,7 @@ jobs:
   platforms:
     runs-on: ubuntu-24.04
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v6
       - run: rustup toolchain install ${{ env.RUSTUP_TOOLCHAIN }} --profile default
       - run: sudo sysctl kernel.apparmor_restrict_unprivileged_userns=0
       - run: sudo apt-get update && sudo apt-get install --yes --no-install-recommends qemu-user wine wine64
