@@ -161,6 +161,7 @@
 //! - `zstd`: faster snapshot compression with zstd's C library, for states above about 100 MB.
 //!   Requires a C compiler.
 #![forbid(unsafe_code)]
+#![cfg_attr(docsrs, feature(doc_cfg))]
 
 #[cfg(feature = "admin")]
 pub mod admin;

@@ -29,6 +29,7 @@
 //!
 //! A run ends at the first violated invariant, which the outcome reports as a [`Violation`].
 #![forbid(unsafe_code)]
+#![cfg_attr(docsrs, feature(doc_cfg))]
 
 #[cfg(madsim)]
 extern crate madsim_tokio as tokio;

@@ -97,6 +97,7 @@
 //! ```
 #![deny(unsafe_code)]
 #![deny(unsafe_op_in_unsafe_fn)]
+#![cfg_attr(docsrs, feature(doc_cfg))]
 // WebAssembly has no file system, so it gets only the disks in memory.
 #![cfg_attr(target_family = "wasm", allow(dead_code, unused_imports))]
 

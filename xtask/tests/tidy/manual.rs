@@ -1,6 +1,6 @@
 //! Checks the links of all Markdown files, the table of contents, and the code in the guides.
 
-use super::{root, sources};
+use super::{CRATES, root, sources};
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -60,6 +60,21 @@ fn no_link_points_to_an_unpublished_crate() {
     let search = search.unwrap();
     assert_eq!(String::from_utf8_lossy(&search.stdout), "");
     assert_eq!(search.status.code(), Some(1), "git reports that nothing matches");
+}
+
+/// A registry resolves a relative link through the repository's address, which no crate names.
+#[test]
+fn readmes_of_published_crates_have_no_relative_link() {
+    for (directory, _) in CRATES {
+        let manifest = std::fs::read_to_string(root().join(directory).join("Cargo.toml")).unwrap();
+        if manifest.contains("publish = false") {
+            continue;
+        }
+
+        for link in links(&root().join(directory).join("README.md")) {
+            assert!(link.starts_with("https://"), "{directory}/README.md: {link}");
+        }
+    }
 }
 
 #[test]
