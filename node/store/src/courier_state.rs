@@ -104,7 +104,7 @@ pub struct Courier<V, Q, A> {
 ///
 /// `RequestWithId`, `Checkpoint` and `TakeChecked` protect a courier against a rollback of either
 /// cluster to an older copy of its data. These steps and `ReplaceKey` were added later than the
-/// others (see the changelog), so propose them only once every member can decode them.
+/// others, so propose them only once every member can decode them.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum Step<V, Q, A> {

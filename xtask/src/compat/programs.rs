@@ -1,11 +1,11 @@
 //! Type-checks what the manual of a release shows against the current library: its examples, and
-//! the Rust blocks of its guides and READMEs. The changelog's upgrade steps are applied first.
+//! the Rust blocks of its guides and READMEs. The manual's upgrade steps are applied first.
 
 use super::{MADSIM, Release, check_out, read, replace_in, write};
 use crate::{cargo, output, remove_directory, root, run, target};
 use std::path::Path;
 
-/// The changelog's upgrade steps, as a patch of the release's commit.
+/// The manual's upgrade steps, as a patch of the release's commit.
 const PATCH: &str = "xtask/src/compat/upgrade-steps.patch";
 /// The manifest of a package with the Rust blocks, and with the examples inside Holm's crates.
 const GUIDES_MANIFEST: &str = include_str!("guides.toml");
@@ -23,7 +23,7 @@ pub(super) fn check(release: &Release) -> Result<(), String> {
     check_examples(&source).and_then(|()| check_guides(&source)).map_err(|error| {
         format!(
             "{error}\na program that follows the manual of {version} must compile; undo the \
-             break, or add an upgrade step to the changelog and to {PATCH}"
+             break, or add an upgrade step to docs/guide/upgrading.md and to {PATCH}"
         )
     })?;
     println!("the examples and guides of {version} compile with the current library");
