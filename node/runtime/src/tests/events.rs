@@ -1,5 +1,6 @@
 //! Tests of `Node::subscribe` and `Node::deliver`. The node simulator covers crashes and restores.
 
+use crate::cluster::members::Change;
 use crate::health::diagnosis::ProblemCode;
 use crate::testing::{Cluster, wait_until};
 use crate::{Node, Outbox, ReadOptions, StateMachine, StateProblem, Stop};
@@ -284,6 +285,28 @@ async fn outbox_keeps_its_ring_until_all_members_are_upgraded() {
     cluster.open(last).await;
     sleep(LONG).await;
     assert!(keeps_events(&cluster[leader]).await);
+}
+
+#[tokio::test(start_paused = true)]
+async fn outbox_keeps_its_ring_while_a_learners_release_is_unknown() {
+    let mut cluster = Cluster::<Feed>::new(3);
+    let old = cluster.builder(3).declare_protocol(4).open(Feed::default()).await.unwrap();
+    cluster.open(1).await;
+    cluster.open(2).await;
+    wait_until(async || cluster[1].transfer(Some(1)).await.is_ok()).await;
+    cluster[1].change_members(Change::Demote { node: 3 }, None).await.unwrap();
+    old.shutdown().await;
+
+    // The others forget a learner's build when they restart.
+    cluster.restart(1).await;
+    cluster.restart(2).await;
+    deliver_to_hung_receiver(&cluster[1]);
+    deliver_to_hung_receiver(&cluster[2]);
+    sleep(LONG).await;
+    assert!(!keeps_events(&cluster[1]).await);
+
+    cluster.open(3).await;
+    wait_until(async || keeps_events(&cluster[1]).await).await;
 }
 
 #[tokio::test(start_paused = true)]

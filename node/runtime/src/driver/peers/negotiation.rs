@@ -6,7 +6,7 @@
 //! such a build. If that entry reaches it before the sender has applied it, the member stops there.
 
 use super::access::PeerAccess;
-use crate::cluster::capabilities::{AgedConfirmation, Capability, STAMPS, Survey};
+use crate::cluster::capabilities::{AgedConfirmation, Capability, LEVEL_5, Survey};
 use crate::driver::context::Context;
 use crate::driver::requests::rpc::CallId;
 use crate::health::error_cause::describe_too_old;
@@ -14,7 +14,7 @@ use crate::messages::control::{Call, CallNumber, ControlMessage};
 use crate::messages::maintenance::{decode_capabilities, decode_identity};
 use crate::storage::capabilities;
 use crate::storage::member_files::Update;
-use holm_raft_core::{Body, Message, NodeId, Outbound, bug};
+use holm_raft_core::{Body, MemberRole, Message, NodeId, Outbound, bug};
 use std::sync::atomic::Ordering;
 
 /// The bit in a call number that marks a query. The lower bits are the time at which it was sent,
@@ -87,10 +87,19 @@ fn publish_common_version(cx: &Context) {
     // A member without a configuration does not know its peers.
     let mut version = if configuration.is_empty() { 0 } else { cx.capabilities.own.version };
     let mut has_older_release = false;
-    for build in peers.map(|id| cx.capabilities.last_confirmed(id)) {
+    for id in peers {
+        let build = cx.capabilities.last_confirmed(id);
         version = version.min(build.map_or(0, |build| build.version));
-        // A member that was never met must not keep the tokens unprotected.
-        has_older_release |= build.is_some_and(|build| !build.includes(STAMPS));
+
+        // A restart forgets a learner's build, and an upgrade is a restart. A voter's build is
+        // saved, so an unknown voter was never met, and must not keep the tokens unprotected.
+        has_older_release |= match build {
+            Some(build) => !build.includes(LEVEL_5),
+            None => {
+                configuration.role(id) == Some(MemberRole::Learner)
+                    && !cx.system.in_use().includes(LEVEL_5)
+            }
+        };
     }
 
     cx.system.common_version.store(version, Ordering::Relaxed);

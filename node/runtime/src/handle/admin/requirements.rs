@@ -55,14 +55,19 @@ impl Handle {
     }
 
     /// Returns whether the cluster may use protocol level 5, for a request that also works without
-    /// it. Such a request locks out no member that is known to run 0.1.6, not even an absent one.
+    /// it. Such a request locks out no member that may run 0.1.6, not even an absent one.
     pub(crate) async fn may_use_level_5(&self, deadline: &Deadline) -> Result<bool, Error> {
-        if self.system.has_older_release.load(Ordering::Relaxed) {
-            return Ok(self.system.in_use().includes(LEVEL_5));
+        let would_lock_out = || {
+            self.system.has_older_release.load(Ordering::Relaxed)
+                && !self.system.in_use().includes(LEVEL_5)
+        };
+        if would_lock_out() {
+            return Ok(false);
         }
 
+        // A member that has just started may learn of its peers only during this call.
         match self.require(LEVEL_5, deadline).await {
-            Ok(_) => Ok(true),
+            Ok(_) => Ok(!would_lock_out()),
             Err(Error::OldMember { .. }) => Ok(false),
             Err(error) => Err(error),
         }

@@ -98,7 +98,7 @@ pub struct SharedState {
     pub(crate) awaits_initial_version: AtomicBool,
     /// The highest state version that all members are known to support.
     pub(crate) common_version: AtomicU32,
-    /// Whether a member is known to run a release before 0.2.0.
+    /// Whether a member is known to run a release before 0.2.0, or a learner may.
     pub(crate) has_older_release: AtomicBool,
     /// Whether a majority of the voters has another state of the application.
     pub(crate) is_outvoted: AtomicBool,
