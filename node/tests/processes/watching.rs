@@ -36,6 +36,8 @@ fn cli_applies_lists_and_expires_keys() {
     assert_eq!(run("kv put lock holder --ttl 10ms"), "2\n");
     assert_eq!(run("kv list a/"), "a/1  1  one\na/2  1  (2 bytes)\n");
     assert_eq!(run("kv list a/ --keys-only"), "a/1\na/2\n");
+    let listed = run("kv list a/ --keys-only --output json");
+    assert!(listed.contains("a/2") && !listed.contains("value"), "{listed}");
     poll(|| run("kv list lock"), String::is_empty);
     run("counter add visits 5");
     assert_eq!(run("counter list"), "visits  5\n");

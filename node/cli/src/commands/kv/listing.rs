@@ -35,12 +35,16 @@ pub(super) async fn list(
     fields: Fields,
     consistency: Consistency,
 ) -> Result<(), Failure> {
-    let fetch = async |cursor: Option<&str>| {
-        fetch_page(client_args, courier, prefix, cursor, consistency).await
+    let next_page = async |cursor: Option<&str>| {
+        let mut path = page_path(prefix, cursor);
+        if fields == Fields::Keys {
+            path.push_str("&values=false");
+        }
+        fetch(client_args, courier, &path, consistency).await
     };
 
     // A later page may change keys of an earlier one, so nothing is printed before the last page.
-    let listing = scan(fetch, Listing::new(output, fields), Listing::add).await?;
+    let listing = scan(next_page, Listing::new(output, fields), Listing::add).await?;
     if listing.last_key.is_none()
         && let Some(name) = courier
     {
@@ -68,7 +72,7 @@ impl Listing {
     }
 
     /// Adds a page to the listing. A page with `reset` starts the listing again.
-    fn add(&mut self, mut page: Changes) -> Result<(), Failure> {
+    fn add(&mut self, page: Changes) -> Result<(), Failure> {
         self.rounds.record(&page)?;
         if page.reset {
             self.sorted = Spool::default();
@@ -76,7 +80,7 @@ impl Listing {
             self.changed.clear();
         }
 
-        let text = self.format(&mut page.keys);
+        let text = self.format(&page.keys);
         let mut lines = text.split_inclusive('\n');
         for Change { key, removed, .. } in page.keys {
             let line = if removed { "" } else { lines.next().expect("a line for each key") };
@@ -92,13 +96,7 @@ impl Listing {
     }
 
     /// Returns one line for each key of a page that exists.
-    fn format(&self, page: &mut [Change]) -> String {
-        if self.fields == Fields::Keys {
-            for change in &mut *page {
-                change.value = None;
-            }
-        }
-
+    fn format(&self, page: &[Change]) -> String {
         let keys = page.iter().filter(|change| !change.removed);
         if self.output == Output::Table && self.fields == Fields::Keys {
             return keys.map(|change| escape(&change.key) + "\n").collect();
