@@ -90,7 +90,8 @@ pub(super) fn run(args: &ServeArgs) -> Result<ExitCode, Failure> {
     if args.check
         && let Some(path) = &args.config
     {
-        let config = settings::load(path, &args.overrides)?;
+        let overrides = super::data_dir::with_state_directory(path, &args.overrides);
+        let config = ServeConfig::load(path, &overrides).map_err(Failure::usage)?;
         let overridden = check_overridden(args, path, &config.member)?;
 
         let summary = check(&config, start_mode(args));

@@ -33,10 +33,11 @@ fn invalid_variable(error: &clap::Error) -> Failure {
     Failure::usage(format!("{problem}; correct or unset HOLM_{name}"))
 }
 
-/// Loads the configuration file at `path` as `holm serve` does.
+/// Loads the configuration file at `path` as `holm serve` does, but needs no token in it. These
+/// commands serve nothing, and may lack the `HOLM_AUTH` of the member's unit.
 pub(super) fn load(path: &Path, overrides: &Overrides) -> Result<ServeConfig, Failure> {
     let overrides = super::data_dir::with_state_directory(path, overrides);
-    ServeConfig::load(path, &overrides).map_err(Failure::usage)
+    ServeConfig::load_without_auth(path, &overrides).map_err(Failure::usage)
 }
 
 /// Returns a line that names a member's data directory, if it has one.

@@ -41,6 +41,7 @@ impl AccessSettings {
         http: &str,
         auth: Option<Off>,
     ) -> Result<Self, FileError> {
+        let has_rules = report.is_some();
         let rules = report.map(|report| report.rules).unwrap_or_default();
         let mut settings = Self::from_rules(&rules, dir, http)?;
         if settings.has_authentication {
@@ -51,6 +52,15 @@ impl AccessSettings {
             settings.toml += AUTH_OFF_TOML;
             settings.report += "Clients need no token.\n";
             return Ok(settings);
+        }
+
+        if has_rules {
+            settings.warnings.push(
+                "the other members serve everyone, so the cluster is degraded until all agree; \
+                 copy this member's [[tokens]] to the others, or replace it with auth = \"off\", \
+                 before another member joins"
+                    .to_owned(),
+            );
         }
 
         let path = dir.join(ADMIN_TOKEN);
@@ -76,7 +86,11 @@ impl AccessSettings {
             let entries: Vec<_> = rules.tokens.iter().map(token_entry).collect();
             settings.toml += TOKENS_HEADER;
             settings.toml += &entries.join("\n");
-            settings.report += "Clients need one of the cluster's tokens.\n";
+            settings.report += &format!(
+                "Clients need one of the cluster's tokens. For the commands on this machine, copy \
+                 another member's {ADMIN_TOKEN} into {}.\n",
+                dir.display()
+            );
         }
         Ok(settings)
     }

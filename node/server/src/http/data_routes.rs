@@ -18,8 +18,20 @@ const CONNECT_TIME: Duration = Duration::from_millis(250);
 const FORMATION_TIME: Duration = Duration::from_secs(8);
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-/// Fails if the request needs the cluster's state, and this member has none. `route` is the route
-/// pattern.
+/// Returns whether a request needs the cluster's state. `route` is the route pattern.
+fn needs_state(method: &Method, route: &str) -> bool {
+    route.starts_with("/v1/") && !(method.is_safe() && MONITORING_ROUTES.contains(&route))
+}
+
+/// Fails if the request needs the cluster's state, and this member is the witness.
+pub(super) fn check_witness(app: &Context, method: &Method, route: &str) -> Result<(), Problem> {
+    if app.node.is_witness() && needs_state(method, route) {
+        return Err(Problem::witness());
+    }
+    Ok(())
+}
+
+/// Fails if the request needs the cluster's state, and this data member has none yet.
 pub(super) async fn check(
     app: &Context,
     method: &Method,
@@ -27,11 +39,8 @@ pub(super) async fn check(
     route: &str,
 ) -> Result<(), Problem> {
     let node = &app.node;
-    if !route.starts_with("/v1/") || (method.is_safe() && MONITORING_ROUTES.contains(&route)) {
+    if !needs_state(method, route) {
         return Ok(());
-    }
-    if node.is_witness() {
-        return Err(Problem::witness());
     }
 
     // The box keeps the timer out of the future of every request.

@@ -44,6 +44,11 @@ pub(super) async fn guarded<'a, F: Future<Output = Result<Response, Problem>>>(
     let mut token = TokenWatch::start(app, headers.hash_token(), operation.access);
     let admission = app.gate.admit(request, &mut headers, token.presented, operation);
 
+    // A witness does not know the cluster's tokens. Its 401 would end a client's failover.
+    if let Some(route) = route {
+        data_routes::check_witness(app, request.method(), route)?;
+    }
+
     // A revoked token gets 401, whatever its role would allow.
     token.check()?;
     let grant = admission?;

@@ -51,6 +51,11 @@ fn member_without_a_token_starts_only_after_the_step_in_its_error() {
         cluster.holm(1, &format!("serve --config node1/holm.toml {flag}")).fails(2, step);
     }
 
+    // The timer's backup serves nothing, and lacks the variables of the member's unit.
+    let rotate = "backup daily --rotate --config node1/holm.toml";
+    let stderr = cluster.holm(1, rotate).run().stderr;
+    assert!(stderr.contains("node1") && !stderr.contains(step), "{stderr}");
+
     let mut check_open = cluster.holm(1, "serve --config node1/holm.toml --check");
     check_open.env("HOLM_AUTH", "off").ok();
 
@@ -89,11 +94,27 @@ fn member_that_joins_an_open_cluster_needs_a_token() {
     let ticket = cluster.holm(1, "members invite --learner").ok();
     let flags = cluster.register(2);
     let join = format!("join --ticket {ticket} --member {} {flags}", cluster.peer_address(1));
-    assert_contains(&cluster.holm(1, &join).env_remove("HOLM_AUTH").ok(), "node2/admin.token");
+    let joined = cluster.holm(1, &join).env_remove("HOLM_AUTH").run();
+    assert_contains(&joined.stdout, "node2/admin.token");
+    assert_contains(&joined.stderr, "the other members serve everyone");
 
     cluster.restart(2);
     cluster.holm(2, "kv put a b").ok();
     cluster.holm(2, "kv put a b").current_dir(cluster.path("node1")).fails(1, NO_TOKEN);
+}
+
+#[test]
+fn witness_with_its_own_token_ends_no_failover() {
+    let mut cluster = crate::witness::sites();
+    let step = "token new --name witness --role admin --out admin.token";
+    let entry = holm(step).current_dir(cluster.path("node3")).ok();
+    cluster.configure(3, &(cluster.config(3).replace("auth = ", "# ") + &entry));
+    cluster.launch_all(holm::config::Start::Bootstrap);
+
+    let elsewhere = tempfile::tempdir().unwrap();
+    cluster.holm(3, "members list").current_dir(&elsewhere).fails(1, NO_TOKEN);
+    let both = format!("kv put a b --endpoint={},{}", cluster.endpoint(3), cluster.endpoint(1));
+    cluster.holm(3, &both).current_dir(&elsewhere).ok();
 }
 
 #[test]
