@@ -4,7 +4,7 @@ mod dev;
 
 use super::data_dir::Overridden;
 use super::exit::{EXIT_DISK_FAILED, EXIT_REMOVED};
-use super::{Failure, data_dir, print, settings, with_runtime};
+use super::{Failure, data_dir, print, with_runtime};
 use crate::interrupt;
 use clap::Args;
 use holm_runtime::config::Config;
@@ -90,7 +90,7 @@ pub(super) fn run(args: &ServeArgs) -> Result<ExitCode, Failure> {
     if args.check
         && let Some(path) = &args.config
     {
-        let overrides = super::data_dir::with_state_directory(path, &args.overrides);
+        let overrides = data_dir::with_state_directory(path, &args.overrides);
         let config = ServeConfig::load(path, &overrides).map_err(Failure::usage)?;
         let overridden = check_overridden(args, path, &config.member)?;
 

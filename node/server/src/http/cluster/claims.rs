@@ -24,6 +24,7 @@ use holm_runtime::rendezvous::{
     Claim, ClaimError, Fence, ListedClaim, Placement, claim_with_holder_id, find_claim,
     holder_id_of, list_claims, release_with_token, renew_with_token,
 };
+use holm_runtime::{Consistency, Error};
 use origins::OriginView;
 use serde::Serialize;
 use serde_json::json;
@@ -88,7 +89,14 @@ pub(crate) async fn show(
 /// Waits until this member's claims have the consistency that a client has asked for.
 pub(super) async fn read_barrier(node: &Handle, options: ReadOptions) -> Result<(), Problem> {
     let result = node.read_barrier(options).await;
-    result.map_err(|error| Problem::from_read_error_at(&error, options.consistency))
+    result.map_err(|error| match (&error, options.consistency) {
+        (Error::Unavailable { .. }, Consistency::Linearizable) => Problem::unavailable(
+            error.detail(),
+            "try again, or use another member; for this member's claims, which may be stale, add \
+             ?consistency=local or --consistency local",
+        ),
+        _ => Problem::from_read_error_at(&error, options.consistency),
+    })
 }
 
 /// The result of a client's request for a claim.
@@ -246,6 +254,8 @@ impl Problem {
             // A script would take a field `token` for its own, and act as a second holder.
             ClaimError::Taken { member, token, left: remaining } => {
                 let remaining = u64::try_from(remaining.as_millis()).unwrap_or(u64::MAX);
+                let hint =
+                    format!("{hint}; a renewal needs ?token= or the claim's Idempotency-Key");
                 Self::new(StatusCode::CONFLICT, "claimed", detail, hint)
                     .with_field("member", *member)
                     .with_field("holder_token", *token)

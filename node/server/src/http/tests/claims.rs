@@ -147,7 +147,9 @@ async fn cut_off_member_reads_claims_only_on_request() {
     for (path, stale_status) in
         [("/v1/claims", 200), ("/v1/claims/k", 412), ("/v1/rendezvous/k", 200)]
     {
-        assert_eq!(send(&cut_off, "GET", path, "").await.status, 503, "{path}");
+        let refused = send(&cut_off, "GET", path, "").await;
+        assert_eq!(refused.status, 503, "{path}");
+        assert!(refused.json()["hint"].to_string().contains("consistency=local"), "{path}");
         let local = send(&cut_off, "GET", &format!("{path}?consistency=local"), "").await;
         assert_eq!(local.status, stale_status, "{path}");
     }
@@ -192,7 +194,11 @@ async fn claim_responses_include_token_and_holder() {
     );
     assert_eq!(body.get("token"), None, "a refused client has no token");
     assert!(body["left_ms"].as_u64().is_some_and(|left_ms| left_ms <= 60_000), "{body}");
-    assert_eq!(body["hint"], "contact that member, or retry after the claim expires");
+    assert_eq!(
+        body["hint"],
+        "contact that member, or retry after the claim expires; a renewal needs ?token= or the \
+         claim's Idempotency-Key"
+    );
     let claim_uri = uri_of(&response);
     let fenced_uri = format!("/v1/kv/k?claim=k&token={token}");
     for (method, uri, status) in [
