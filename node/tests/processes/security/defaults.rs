@@ -94,9 +94,9 @@ fn member_that_joins_an_open_cluster_needs_a_token() {
     let ticket = cluster.holm(1, "members invite --learner").ok();
     let flags = cluster.register(2);
     let join = format!("join --ticket {ticket} --member {} {flags}", cluster.peer_address(1));
-    let joined = cluster.holm(1, &join).env_remove("HOLM_AUTH").run();
-    assert_contains(&joined.stdout, "node2/admin.token");
-    assert_contains(&joined.stderr, "the other members serve everyone");
+    let joined = cluster.holm(1, &join).env_remove("HOLM_AUTH").ok();
+    assert_contains(&joined, "node2/admin.token");
+    assert_contains(&joined, "the other members serve everyone");
 
     cluster.restart(2);
     cluster.holm(2, "kv put a b").ok();
