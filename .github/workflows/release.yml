@@ -18,6 +18,8 @@ jobs:
           fetch-depth: 0
       - run: rustup toolchain install ${{ env.RUSTUP_TOOLCHAIN }} --profile default
       - run: sudo sysctl kernel.apparmor_restrict_unprivileged_userns=0
+      # The builds need more disk space than a runner promises.
+      - run: sudo rm -rf "$ANDROID_HOME"
       - run: .ci/run
       - run: .ci/full
 

@@ -21,6 +21,8 @@ jobs:
       - run: rustup toolchain install ${{ env.RUSTUP_TOOLCHAIN }} --profile default
       # Ubuntu denies user namespaces by default, and some tests need them.
       - run: sudo sysctl kernel.apparmor_restrict_unprivileged_userns=0
+      # The builds need more disk space than a runner promises.
+      - run: sudo rm -rf "$ANDROID_HOME"
       - run: .ci/full
       # A seed does not reproduce a failure of the load test, so its history is the only evidence.
       - uses: actions/upload-artifact@v7
