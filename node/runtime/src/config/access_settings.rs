@@ -88,8 +88,8 @@ impl AccessSettings {
             settings.toml += &entries.join("\n");
             settings.report += &format!(
                 "Clients need one of the cluster's tokens. For the commands on this machine, copy \
-                 another member's {ADMIN_TOKEN} into {}.\n",
-                dir.display()
+                 one to {}.\n",
+                dir.join(ADMIN_TOKEN).display()
             );
         }
         Ok(settings)

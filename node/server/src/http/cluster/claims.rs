@@ -208,7 +208,8 @@ pub(crate) async fn release(
     input::require_empty_body(body)?;
 
     // The reply to a release does not tell whether the token was valid, so read the claim first.
-    read_barrier(&node, query.read_options()?).await?;
+    let result = node.read_barrier(query.read_options()?).await;
+    result.map_err(|error| Problem::from_read_error(&error))?;
     let held = find_claim(&node, &key).filter(|claim| claim.token == token);
 
     // A program that embeds Holm may hold the claim itself, and rely on its full duration.

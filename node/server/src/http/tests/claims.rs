@@ -153,6 +153,11 @@ async fn cut_off_member_reads_claims_only_on_request() {
         let local = send(&cut_off, "GET", &format!("{path}?consistency=local"), "").await;
         assert_eq!(local.status, stale_status, "{path}");
     }
+
+    // A release has no such parameter.
+    let release = send(&cut_off, "DELETE", "/v1/claims/k?token=1", "").await;
+    assert_eq!(release.status, 503);
+    assert!(!release.json()["hint"].to_string().contains("consistency"));
 }
 
 #[tokio::test(start_paused = true)]
