@@ -43,7 +43,7 @@ fn database_mistakes_are_detected() {
         (Mistake::ForgetsDue, &["due"]),
         (Mistake::LoadsNothing, &["no member stops"]),
         (Mistake::NeverSyncs, &["no member stops"]),
-        (Mistake::LoadsWithoutClearing, &["equal states"]),
+        (Mistake::LoadsWithoutClearing, &["equal states", "exactly once"]),
         (Mistake::SavesLatestState, &["equal states", "exactly once"]),
     ] {
         let Err(failed) = check_bank(Some(mistake), 20) else { panic!("{mistake:?} has passed") };
