@@ -100,7 +100,7 @@ fn other_layouts_are_refused_without_a_change() {
         ("mv node1/secrets .; ln -s ../secrets node1".into(), "secrets is a symbolic link"),
         ("mv topology.toml a; ln -s a topology.toml".into(), "topology.toml is a symbolic link"),
         ("mv node1 other; ln -s other node1".into(), "node1 is a symbolic link"),
-        (format!("mkdir disk; ln -s $PWD/disk {STATE}"), "node1 is a symbolic link"),
+        (format!("mkdir disk; ln -s \"$PWD/disk\" {STATE}"), "node1 is a symbolic link"),
         ("mkdir node1/data/backups".into(), "backups is not a regular file"),
         ("mkdir node1/private".into(), "private is not a regular file"),
         (set("data_dir", "log"), "data_dir can't be installed"),
@@ -358,7 +358,7 @@ fn other_user_must_reach_data_and_files() {
     let mut in_place = cluster.holm(1, "install root/etc/holm/node1 --root root --user 65534");
     shell(&cluster, "", "touch foreign; ln foreign root/etc/holm/node1/link").ok();
     in_place.fails(1, "link is a hard link");
-    shell(&cluster, "", "ln -sf $PWD/foreign root/etc/holm/node1/link").ok();
+    shell(&cluster, "", "ln -sf \"$PWD/foreign\" root/etc/holm/node1/link").ok();
     in_place.ok();
     assert_eq!(cluster.path("foreign").metadata().unwrap().uid(), 0);
 
