@@ -38,7 +38,7 @@
 //! for config in Config::local_cluster(3).await? {
 //!     nodes.push(Node::open(config, Counter::default()).await?);
 //! }
-//! nodes[0].propose(2).await?;
+//! assert_eq!(nodes[0].propose(2).await?.reply, 2);
 //! assert_eq!(nodes[2].read(|counter| counter.0).await?, 2);
 //! # Ok(())
 //! # }

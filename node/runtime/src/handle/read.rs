@@ -300,7 +300,7 @@ fn or_resume_panic<T>(result: thread::Result<T>) -> T {
 /// }
 /// // The third member observes a write that is made through the first.
 /// let mut target = nodes[2].watch(|routes: &Routes| routes.0.get("/").cloned())?;
-/// nodes[0].propose(("/".into(), "10.0.0.7".into())).await?;
+/// let _ = nodes[0].propose(("/".into(), "10.0.0.7".into())).await?;
 /// assert_eq!(target.next().await.as_deref(), Some("10.0.0.7"));
 /// # Ok(())
 /// # }
