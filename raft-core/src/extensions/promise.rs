@@ -152,6 +152,9 @@ impl Core {
         let duration_millis = millis * self.config.slow_clock_permille() / PERMILLE;
         let expiry = expiry.entry(from).or_default();
         *expiry = sent.sent_at.saturating_add(duration_millis).max(*expiry);
+        bug!(LeaseFromTheLatestRound => if let Some(latest) = sent_rounds.back() {
+            *expiry = latest.sent_at.saturating_add(duration_millis).max(*expiry);
+        });
     }
 
     /// Whether a quorum's promises to reject other candidates are still valid at `now`. The quorum
