@@ -86,11 +86,8 @@ impl AccessSettings {
             let entries: Vec<_> = rules.tokens.iter().map(token_entry).collect();
             settings.toml += TOKENS_HEADER;
             settings.toml += &entries.join("\n");
-            settings.report += &format!(
-                "Clients need one of the cluster's tokens. For the commands on this machine, copy \
-                 one to {}.\n",
-                dir.join(ADMIN_TOKEN).display()
-            );
+            settings.report +=
+                "Clients need one of the cluster's tokens; pass it with --token-file.\n";
         }
         Ok(settings)
     }
