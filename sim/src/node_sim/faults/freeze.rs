@@ -133,10 +133,21 @@ impl Nemesis {
         let Some((contact, id)) = self.any_node().zip(self.pick(working.into_iter())) else {
             return;
         };
+
+        // Such a change can't commit, so the request also fails if the leader has appended it.
+        let had_vote = votes_in_all_logs(id);
         let result = contact.change_members(Change::Demote { node: id }, None).await;
-        ensure(result.is_err(), "changes count only working disks", || {
+        let is_refused = result.is_err() && (votes_in_all_logs(id) || !had_vote);
+        ensure(is_refused, "changes count only working disks", || {
             format!("member {id} loses its vote, which leaves no quorum with working disks")
         });
         count_event("changes refused for a failed disk");
     }
+}
+
+/// Whether no configuration that may be in force has begun to take away a member's vote.
+fn votes_in_all_logs(id: u64) -> bool {
+    configurations::in_force().iter().all(|configuration| {
+        configuration.member(id).is_some_and(|member| member.role == MemberRole::Voter)
+    })
 }
