@@ -282,6 +282,36 @@ fn advance_must_remove_due_entries() {
     assert_eq!(failed.violation.checker, "due", "{failed}");
 }
 
+/// Implements `advance` without `due`.
+struct Stopwatch(Duration);
+
+impl StateMachine for Stopwatch {
+    type Command = ();
+    type Reply = ();
+    type Snapshot = Duration;
+
+    fn apply(&mut self, (): ()) {}
+
+    fn snapshot(&self) -> Duration {
+        self.0
+    }
+
+    fn restore(time: Duration) -> Self {
+        Self(time)
+    }
+
+    fn advance(&mut self, to: Position) {
+        self.0 = to.time;
+    }
+}
+
+#[test]
+fn advance_without_due_fails() {
+    let workload = Workload::new(|_: &mut Random| ());
+    let failed = check(Stopwatch(Duration::ZERO), workload, Sweep::seeds(0..1)).unwrap_err();
+    assert_eq!(failed.violation.checker, "due", "{failed}");
+}
+
 /// A client that remembers its highest bid.
 #[derive(Default)]
 struct Bidder {

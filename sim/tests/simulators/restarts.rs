@@ -157,6 +157,41 @@ fn only_safe_upgrade_passes() {
     assert!(says.contains("would lose `Item::deliveries`"), "{uninitialized_field}");
 }
 
+/// Its replies do not reveal its fee.
+#[derive(Default)]
+struct Till<const FEE: u64>(u64);
+
+impl<const FEE: u64> StateMachine for Till<FEE> {
+    type Command = u64;
+    type Reply = ();
+    type Snapshot = u64;
+
+    fn apply(&mut self, amount: u64) {
+        self.0 += amount + FEE;
+    }
+
+    fn snapshot(&self) -> u64 {
+        self.0
+    }
+
+    fn restore(total: u64) -> Self {
+        Self(total)
+    }
+}
+
+#[test]
+fn upgrade_that_computes_another_state_fails() {
+    let amount = |random: &mut Random| random.between(1, 9);
+    let result = check_upgrade(
+        Build::in_memory(Till::<1>::default, Workload::new(amount)),
+        Build::in_memory(Till::<2>::default, Workload::new(amount)),
+        Sweep::seeds(0..20),
+    );
+
+    let failed = result.unwrap_err();
+    assert!(failed.violation.says.contains("this build computes another state"), "{failed}");
+}
+
 #[test]
 fn new_field_in_command_and_edited_initial_state_pass() {
     use gate::{new, old};

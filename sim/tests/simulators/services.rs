@@ -121,3 +121,45 @@ fn stale_local_reads_are_detected() {
     let second_run = check_node(Sweep::seeds(failed.seed..failed.seed + 1), service, readers);
     assert_eq!(second_run.expect_err("it fails again").to_string(), failed.to_string());
 }
+
+/// Adds a number that is not in the log, as a state machine that reads a clock would.
+struct Tally {
+    total: u64,
+    step: u64,
+}
+
+impl StateMachine for Tally {
+    type Command = ();
+    type Reply = ();
+    type Snapshot = u64;
+
+    fn apply(&mut self, (): ()) {
+        self.total += self.step;
+    }
+
+    fn snapshot(&self) -> u64 {
+        self.total
+    }
+
+    fn restore(total: u64) -> Self {
+        Self { total, step: 1 }
+    }
+}
+
+#[test]
+fn diverging_machine_is_reported() {
+    let service = async |machine: Machine| {
+        let step = if machine.id == 2 { 2 } else { 1 };
+        Ok(machine.open(Tally { total: 0, step }).await?)
+    };
+    let clients = |machines: Machines<Node<Tally>>| async move {
+        loop {
+            _ = machines.any().await.propose(()).await;
+            sleep(Duration::from_millis(100)).await;
+        }
+    };
+
+    let failed =
+        check_node(Sweep::seeds(0..1).faults(&[]), service, clients).expect_err("it adds 2");
+    assert_eq!(failed.violation.checker, "state machine safety", "{failed}");
+}
