@@ -34,6 +34,27 @@ const FAILING_RUNS: [&str; 3] = [
      --mutation RedundantTooEarly --seeds 0..20",
 ];
 
+/// Mutations that reach a check in few seeds, with the simulator and one such seed. Each comment
+/// names the check. After a change of the schedules, find another seed that uses the check's
+/// feature in the coverage of `sweep --json`.
+const RARE_SEEDS: [(&str, &str, u64); 15] = [
+    ("AppliedOutOfOrder", "short", 524), // Members apply other store entries.
+    ("BackupWaitsForNextEntry", "node", 132_631), // A request to an idle member hangs.
+    ("BatchAppliedInPart", "short", 545), // A batch is not atomic.
+    ("CheckQuorumNeedsAll", "node", 132_730), // A lost follower deposes the leader.
+    ("ClaimMarginAdded", "short", 70),   // A claim differs from its request.
+    ("KeyUnwrappedAsFirst", "short", 41), // A new session key does not seal.
+    ("LateHeartbeatStartsElection", "node", 132_741), // Loss causes an election.
+    ("MembersSkipReadIndex", "node", 132_667), // The list of members is stale.
+    ("ProposalSometimesLost", "node", 132_467), // A write fails on a thin link.
+    ("RefusedTicketBlamesTtl", "node", 132_782), // A ticket's error after an outage.
+    ("RefusedTicketBlamesTtl", "short", 99), // A withdrawal's error.
+    ("ResponseGoesToNewestCall", "short", 37), // A call gets another response.
+    ("SentCallRefused", "short", 37),    // A refused call is served.
+    ("TicketExpiresWithoutOutage", "node", 132_815), // A valid join ticket is refused.
+    ("WitnessAlwaysActive", "node", 132_467), // A thin link ends the redundancy.
+];
+
 /// The functions and macros that report a violation.
 const REPORTERS: [&str; 6] =
     ["ensure(", "report!(", "report_violation(", "Violation::found(", ".require(", ".violation("];
@@ -81,7 +102,11 @@ fn record_runs(record: &Path) -> Result<(), String> {
     }
 
     // A run that passes, or does not start, leaves its check in the list.
-    for arguments in FAILING_RUNS {
+    let rare_runs = RARE_SEEDS.map(|(mutation, world, seed)| {
+        let seeds = format!("{seed}..{}", seed + 1);
+        format!("sweep --world {world} --seeds {seeds} --mutation {mutation} --past-violations")
+    });
+    for arguments in FAILING_RUNS.into_iter().chain(rare_runs.iter().map(String::as_str)) {
         let mut command = cargo(&["sim-run", "--features", "mutations", "--"]);
         command.args(arguments.split_whitespace()).env(VARIABLE, record);
         _ = run(command);

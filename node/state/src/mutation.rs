@@ -123,6 +123,8 @@ holm_raft_core::mutations! {
     FormsWithoutListening,
     /// A member that has lost its disk forms a cluster without the mark of a new one.
     FormsWithoutMark,
+    /// A member overlooks the mark of a new cluster.
+    MarkOverlooked,
     /// A member forms a cluster although an unlisted member of an existing one has dialled it.
     FormationIgnoresStrangers,
     /// A member looks for other clusters only at the addresses of its own members.
@@ -151,6 +153,8 @@ holm_raft_core::mutations! {
     TicketWithoutEnd,
     /// A used or expired ticket fails with the error for an invalid TTL.
     RefusedTicketBlamesTtl,
+    /// A ticket's shortest TTL is counted in minutes instead of seconds.
+    TicketMinimumInWrongUnit,
     /// A withdrawal succeeds, but leaves its ticket valid.
     WithdrawnTicketStaysValid,
     /// A ticket's overhead is counted in MiB instead of bytes, so no ticket fits.
@@ -169,6 +173,8 @@ holm_raft_core::mutations! {
     StaleTokenRenews,
     /// A release with a stale token ends the claim of the key's current holder.
     StaleTokenReleases,
+    /// A release succeeds, but leaves its claim valid.
+    ReleaseKeepsClaim,
     /// A claim's holder never checks its clock for expiry.
     ClaimHeldForEver,
     /// A claim's lifetime is counted from the response instead of from before the request.
@@ -203,6 +209,8 @@ holm_raft_core::mutations! {
     RetentionNotRequested,
     /// A subscriber is not told that its member is cut off.
     SubscriptionHidesOutage,
+    /// A subscriber is told of an outage as soon as its member has no leader.
+    SubscriptionReportsEachElection,
     /// A consumer can repeat its call for the ticket's whole lifetime.
     TicketRetryUnlimited,
     /// An outbox counts as full only beyond its capacity.
@@ -234,8 +242,12 @@ holm_raft_core::mutations! {
     KeyUnwrappedAsFirst,
     /// A token whose key was replaced is not marked for resealing.
     RetiringKeyNeedsNoReseal,
+    /// A session key that was replaced still seals new tokens.
+    RetiringKeyStillSeals,
     /// Snapshots omit revocations, so a revocation epoch can decrease.
     SnapshotWithoutRevocations,
+    /// A subject without a revocation gets the epoch of another subject.
+    RevocationHitsOtherSubjects,
     /// No access token counts as revoked.
     RevokedTokenAccepted,
     /// A command takes effect although its proposer had missed the revocation of an access token.
@@ -256,6 +268,8 @@ holm_raft_core::mutations! {
     BackupWithoutRetries,
     /// A rotation of backups overlooks the application's commands.
     RotationOverlooksWrites,
+    /// A rotation returns before the name of its backup is durable.
+    RotatedBackupNotSynced,
     /// The note of an entry names the leader instead of the member that accepted the request.
     NoteNamesLeader,
     /// A member reports that an undo reaches back to the first entry.
@@ -296,6 +310,8 @@ holm_raft_core::mutations! {
     CapabilitiesForgotten,
     /// An absent member is assumed to support whatever is needed.
     AbsentVoterAlwaysTrusted,
+    /// A connected member is assumed to support whatever is needed.
+    PresentMemberAlwaysTrusted,
     /// A member remembers a peer's first build instead of its latest one.
     FirstConfirmationKept,
     /// A peer gets entries and snapshots before it has confirmed its capabilities.
@@ -362,6 +378,8 @@ holm_raft_core::mutations! {
     ResealExtendsSession,
     /// Another command under the same idempotency key counts as a retry.
     ReusedKeyAccepted,
+    /// A retry counts as another command under the same idempotency key.
+    RetryTakenForOtherCommand,
     /// A second write to a record returns its own value instead of the first.
     ExistingRecordIgnored,
     /// All records are encrypted with the same key.
@@ -392,6 +410,8 @@ holm_raft_core::mutations! {
     OriginNotSaved,
     /// A restored member refuses a repetition of the staging.
     RestoreNotRemembered,
+    /// A restore takes the cluster's own backup for that of another cluster.
+    RestoreRefusesOwnCluster,
     /// A linearizable backup copies the local state at once.
     BackupSkipsReadIndex,
     /// A backup waits for an entry after its read index, which an idle cluster never appends.
@@ -586,8 +606,14 @@ holm_raft_core::mutations! {
     OtherProgramAccepted,
     /// Members do not compare the types of their state machines.
     EditedTypesAccepted,
+    /// A member takes its own storage for that of another program.
+    OwnStorageRefused,
     /// A replay is not compared with the stamp of the previous run.
     ReplayNotCompared,
+    /// A replay counts as different although it matches the stamp of the previous run.
+    EqualReplayRefused,
+    /// A member that refuses a build after its replay reports an internal fault.
+    RefusedReplayReportedAsFault,
     /// The last entry before a pause gets no stamp.
     PauseNotStamped,
     /// A member does not compare the stamps of its peers with its own.
@@ -624,6 +650,8 @@ holm_raft_core::mutations! {
     UnconfirmedRevocationIgnored,
     /// A member without contact opens all sessions until they expire.
     CutOffMemberOpensAllSessions,
+    /// A member without contact also refuses the sessions that it has issued since.
+    CutOffMemberRefusesLogins,
     /// A member confirms its state only once, and so counts as cut off although it has contact.
     ContactConfirmedOnlyOnce,
     /// A member that restarts without contact opens all sessions.
@@ -636,6 +664,8 @@ holm_raft_core::mutations! {
     TimeWithoutPowerIgnored,
     /// A ticket does not age during an outage.
     TicketOutlastsOutage,
+    /// A ticket that has seen no outage counts as expired by one.
+    TicketExpiresWithoutOutage,
     /// The diagnosis advises to replace a member that is admitted, and is still catching up.
     AdmittedMemberCalledLost,
     /// The diagnosis advises to wait for a member that has lost its disk.

@@ -22,7 +22,7 @@ use crate::protocol::deadline::{NEXT_TICK, NO_DEADLINE};
 use crate::protocol::progress::Progress;
 use crate::protocol::raft::{Core, Raft, Role};
 use crate::protocol::replication::Leader;
-use crate::vocabulary::{Body, MemberId, NodeId, PromiseStatus, Round};
+use crate::vocabulary::{Body, Cause, MemberId, NodeId, PromiseStatus, Round};
 
 /// The idle intervals after which each end of a quiet link stops waiting for the other.
 const SILENT_INTERVALS: u32 = 3;
@@ -120,6 +120,8 @@ impl Agreement {
 impl Raft {
     /// Records a client's or an operator's request.
     pub(crate) fn wake_for_request(&mut self) {
+        bug!(RequestDoesNotWake => if self.is_quiet_follower() { return });
+
         // A learner's link may be unreliable, so it keeps waiting, and only wakes the voters.
         if self.is_quiet_learner() {
             self.core.quiet.unanswered_ticks.get_or_insert(0);
@@ -217,6 +219,8 @@ impl Raft {
         if is_quiet {
             self.core.elapsed_ticks = 0;
             if self.core.ticks_since_leader >= self.quiet_wait_ticks() {
+                bug!(LateHeartbeatStartsElection =>
+                    if !self.is_quiet_learner() { return self.campaign(Cause::Timeout) });
                 self.wake_with_leader();
             }
         }
@@ -239,6 +243,7 @@ impl Raft {
     fn quiet_wait_ticks(&self) -> u32 {
         let leader = self.leader().filter(|_| self.core.quiet.is_marked);
         let shared = leader.and_then(|leader| self.core.shared_idle_ticks(leader.node));
+        bug!(LateHeartbeatStartsElection => if let Some(ticks) = shared { return ticks * 5 / 4 });
         shared.unwrap_or(self.core.quiet.idle_ticks).saturating_mul(SILENT_INTERVALS)
     }
 }

@@ -163,7 +163,7 @@ impl Raft {
 
     /// Starts an election in the next term. The vote requests are sent once the new term and this
     /// member's own vote are durable.
-    fn campaign(&mut self, cause: Cause) {
+    pub(crate) fn campaign(&mut self, cause: Cause) {
         let me = self.core.config.me;
         self.core.elections += 1;
         self.core.advance_term(self.core.term.next());

@@ -411,6 +411,8 @@ impl Core {
         bug!(LearnersInCheckQuorum =>
             let active = followers.values().filter(|progress| progress.active).count();
             return active + 1 >= quorum::majority(followers.len() + 1));
+        bug!(CheckQuorumNeedsAll =>
+            if followers.values().any(|progress| !progress.active) { return false });
 
         let has_responded = |node| followers.get(&node).is_none_or(|progress| progress.active);
         let is_active = |node| u64::from(has_responded(node) || self.is_transmitting_with(node));

@@ -190,6 +190,8 @@ mutations! {
     PromiseShortenedByRestart,
     /// Responses from learners count for check-quorum.
     LearnersInCheckQuorum,
+    /// A leader steps down unless all of its followers respond.
+    CheckQuorumNeedsAll,
     /// An append from an earlier term resets the election timer.
     StaleAppendResetsTheTimer,
     /// A follower resets its election timer in a new term, even if it refuses its vote.
@@ -247,6 +249,10 @@ mutations! {
     ElectionDeadlineMissed,
     /// A pre-vote does not wake a quiet member.
     PreVoteDoesNotWake,
+    /// A request does not wake a quiet follower.
+    RequestDoesNotWake,
+    /// A quiet follower campaigns as soon as a heartbeat is a quarter of its interval late.
+    LateHeartbeatStartsElection,
     /// A leader that wakes checks its quorum before the followers have had a timeout to respond.
     WakingLeaderChecksQuorumAtOnce,
     /// A stuck leader stays because no data voter has acknowledged all entries of the witness.

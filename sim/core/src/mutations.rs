@@ -3,11 +3,12 @@
 use holm_raft_core as raft;
 use holm_wal as wal;
 
-/// The core's mutations that need the real transport's measurements, and so the node simulator.
-pub const NEED_TRANSPORT: [raft::Mutation; 4] = [
+/// The core's mutations that only the node simulator's transport and scenarios reveal.
+pub const NEED_NODES: [raft::Mutation; 5] = [
     raft::Mutation::CongestionIgnored,
     raft::Mutation::HeartbeatOnEveryTick,
     raft::Mutation::HoldTimeTooShort,
+    raft::Mutation::RequestDoesNotWake,
     raft::Mutation::TransferActivatesWitness,
 ];
 
@@ -20,7 +21,7 @@ pub enum Mutation {
 
 impl Mutation {
     pub fn all() -> impl Iterator<Item = Self> {
-        let of_core = raft::Mutation::ALL.iter().filter(|bug| !NEED_TRANSPORT.contains(bug));
+        let of_core = raft::Mutation::ALL.iter().filter(|bug| !NEED_NODES.contains(bug));
         let of_log = wal::Mutation::ALL.iter();
         of_core.copied().map(Self::Core).chain(of_log.copied().map(Self::Log))
     }

@@ -219,7 +219,7 @@ pub(super) fn print_table(
 /// Runs `seeds` seeds of each mutation, from the one that has caught it, without ending a run at a
 /// violation. A check is otherwise never reached if another one always fails first.
 fn run_past_violations(catches: &[(Mutant, u64)], seeds: u64) {
-    reached::CONTINUES.store(true, Ordering::Relaxed);
+    reached::set_continuing(true);
 
     let next_index = AtomicUsize::new(0);
     let job = || {
@@ -343,7 +343,7 @@ fn node_mutants(world: World, scope: Scope) -> Result<Vec<Mutant>, String> {
         all.extend(holm_wal::Mutation::ALL.iter().map(|bug| OfNode::Log(*bug)));
         all.extend(holm_raft_core::Mutation::ALL.iter().map(|bug| OfNode::Core(*bug)));
     } else {
-        all.extend(holm_sim_core::mutations::NEED_TRANSPORT.map(OfNode::Core));
+        all.extend(holm_sim_core::mutations::NEED_NODES.map(OfNode::Core));
     }
 
     all.retain(|bug| match world {

@@ -43,6 +43,10 @@ pub(super) struct AnySimulator {
     /// Let the disks of a majority fail at once (node simulator only).
     #[arg(long, conflicts_with_all = ["beyond_drift", "witness"])]
     beyond_disks: bool,
+    /// Record each violation for `cargo xtask dead-checks`, instead of ending the run at the first.
+    #[cfg(feature = "mutations")]
+    #[arg(long, hide = true, requires = "mutation")]
+    past_violations: bool,
     /// Use the islands, members and links of this topology file (core simulator only).
     #[arg(long, value_name = "FILE", value_parser = read_topology, conflicts_with = "witness")]
     topology: Option<FixedTopology>,
@@ -204,6 +208,7 @@ impl Simulator for AnySimulator {
 
         #[cfg(feature = "mutations")]
         if let Some(name) = &self.options.mutation {
+            holm_sim::checkers::reached::set_continuing(self.past_violations);
             return super::mutants::replay(name, schedule, tracing);
         }
 

@@ -148,6 +148,9 @@ impl Survey {
         bug!(AbsentVoterAlwaysTrusted => if member.presence != Presence::Confirmed {
             return member.capabilities.union(needed);
         });
+        bug!(PresentMemberAlwaysTrusted => if member.presence == Presence::Confirmed {
+            return member.capabilities.union(needed);
+        });
         match (member.presence, needed) {
             (Presence::Confirmed, _) => member.capabilities,
             // Without a quorum, the others can't continue without the absent member.

@@ -87,12 +87,13 @@ impl Startup {
         let StoredProgress {
             is_formed,
             has_joined,
-            is_marked,
+            mut is_marked,
             known_cluster,
             rescued,
             restoration,
             initial_version,
         } = stored;
+        bug!(MarkOverlooked => is_marked = false);
 
         let mode = match policy.start_mode(cx.config.start) {
             StartMode::IfNew if needs_mark(cx) && !is_marked => StartMode::OnceMarked,

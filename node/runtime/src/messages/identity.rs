@@ -47,6 +47,7 @@ impl Identity {
     pub(crate) fn admit(&self, own: &MachineName) -> Result<(), Mismatch> {
         own.check(&self.machine)?;
         let Some(types) = &own.types else { return Ok(()) };
+        bug!(OwnStorageRefused => return Err(Mismatch::Name));
         self.former_types.iter().try_for_each(|former| types.check(former)).map_err(Mismatch::Types)
     }
 

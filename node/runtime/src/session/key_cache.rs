@@ -61,6 +61,9 @@ impl KeyCache {
     /// Returns the number and the plaintext of the active key, if this member can use that key.
     pub(crate) fn active(&self) -> Option<(u32, Arc<SecretKey>)> {
         let key = self.system.with_state(|state, _| state.keys.active().map(|(key, _)| key))?;
+        bug!(RetiringKeyStillSeals => if let Lookup::Key(plaintext, _) = self.find(key - 1) {
+            return Some((key - 1, plaintext));
+        });
         match self.find(key) {
             Lookup::Key(plaintext, _) => Some((key, plaintext)),
             Lookup::Unusable | Lookup::NotYetAdded => None,

@@ -151,6 +151,7 @@ impl SessionShared {
 
     /// Whether this member must refuse a token until it has contact again.
     pub(super) fn is_suspended(&self, metadata: &TokenMetadata) -> bool {
+        bug!(CutOffMemberRefusesLogins => return self.is_cut_off());
         self.is_cut_off() && !self.system.is_from_this_isolation(metadata.provenance)
     }
 

@@ -110,6 +110,7 @@ pub async fn restore(
     source_cluster: &str,
     members: &[(Config, Environment)],
 ) -> Result<Restored, RestoreError> {
+    bug!(RestoreRefusesOwnCluster => _ = check_source(backup.header(), "another")?);
     let meta = check_source(backup.header(), source_cluster)?;
     restore_members(meta, backup.header().machine(), &|| Ok(backup.epoch_start()), members).await
 }

@@ -40,6 +40,8 @@ const NOT_DETECTED_BY_SCRIPTS: &[Mutation] = &[
     Mutation::HeartbeatDeadlineMissed,
     Mutation::ElectionDeadlineMissed,
     Mutation::PreVoteDoesNotWake,
+    Mutation::RequestDoesNotWake,
+    Mutation::LateHeartbeatStartsElection,
     Mutation::WakingLeaderChecksQuorumAtOnce,
     Mutation::StuckLeaderTrustsMatchIndexes,
     Mutation::SnapshotOfALaterConfiguration,

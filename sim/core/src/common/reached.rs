@@ -13,10 +13,7 @@ use std::sync::{LazyLock, Mutex, PoisonError};
 static LIST: LazyLock<Option<PathBuf>> =
     LazyLock::new(|| std::env::var_os("HOLM_SIM_REACHED").map(PathBuf::from));
 static RECORDED: Mutex<BTreeSet<&Location<'static>>> = Mutex::new(BTreeSet::new());
-
-/// Lets the runs of this process continue past their violations, so that one mutation reaches the
-/// checks behind the first. A core run still ends when it makes no progress.
-pub static CONTINUES: AtomicBool = AtomicBool::new(false);
+static CONTINUES: AtomicBool = AtomicBool::new(false);
 
 /// Records that the caller has found a violation.
 #[track_caller]
@@ -32,6 +29,12 @@ pub(crate) fn record() {
     if let Ok(mut file) = std::fs::File::options().create(true).append(true).open(list) {
         _ = file.write_all(line.as_bytes());
     }
+}
+
+/// Lets the runs of this process continue past their violations, so that one mutation reaches the
+/// checks behind the first. A core run still ends when it makes no progress.
+pub fn set_continuing(continues: bool) {
+    CONTINUES.store(continues, Ordering::Relaxed);
 }
 
 /// Returns whether runs continue past their violations.

@@ -3,8 +3,10 @@
 //! Invariant: the cluster forms with the mark, and not again once all of its disks are wiped.
 
 use super::backups::Failure;
-use crate::node_sim::context::findings::{ensure, report};
-use crate::node_sim::world::single_member::{WallClock, restore_env, single_member_config};
+use crate::node_sim::context::findings::ensure;
+use crate::node_sim::world::single_member::{
+    WallClock, require_success, restore_env, single_member_config,
+};
 use holm_runtime::config::mark::MARK;
 use holm_runtime::store::Store;
 use holm_runtime::{Config, Environment, Node};
@@ -18,10 +20,8 @@ const FORMATION_TIME: Duration = Duration::from_millis(200);
 
 /// Runs the check in a quarter of the seeds.
 pub(super) async fn check(seed: u64) {
-    if seed.is_multiple_of(4)
-        && let Err(error) = run(seed).await
-    {
-        report!(NAME, "a single member without faults failed: {error}");
+    if seed.is_multiple_of(4) {
+        require_success(NAME, run(seed).await);
     }
 }
 

@@ -8,7 +8,9 @@ use crate::common::random::Random;
 use crate::node_sim::context::findings::{ensure, report};
 use crate::node_sim::context::limits;
 use crate::node_sim::schedule::streams;
-use crate::node_sim::world::single_member::{WallClock, restore_env, single_member_config};
+use crate::node_sim::world::single_member::{
+    WallClock, require_success, restore_env, single_member_config,
+};
 use holm_raft_core::limit::Limit;
 use holm_runtime::handle::NodeInternals;
 use holm_runtime::session::{KeyState, SessionOptions};
@@ -84,10 +86,8 @@ impl Clock for ManualClock {
 
 /// Checks lifetimes in a quarter of the seeds, and evictions if their limits are lowered.
 pub(super) async fn check(seed: u64) {
-    if seed.is_multiple_of(4)
-        && let Err(error) = run(&mut Random::new(seed, streams::LIFETIMES)).await
-    {
-        report!(NAME, "a request to a single member without faults failed: {error}");
+    if seed.is_multiple_of(4) {
+        require_success(NAME, run(&mut Random::new(seed, streams::LIFETIMES)).await);
     }
 
     if [Limit::IdempotencyBytes, Limit::RetainedReplyBytes].into_iter().all(limits::is_lowered)

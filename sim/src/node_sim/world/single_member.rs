@@ -1,12 +1,13 @@
 //! The settings and the environment of a temporary member outside the simulated machines.
 
-use crate::node_sim::context::findings::now;
+use crate::node_sim::context::findings::{now, report};
 use holm_runtime::topology::{Island, Member, Topology};
 use holm_runtime::{
     Accept, BoxFuture, Clock, Config, Entropy, Environment, KeyRing, Listener, Network, Secret,
     Security, Stream,
 };
 use holm_wal::MemoryDisk;
+use std::fmt::Display;
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -20,6 +21,13 @@ const WALL_YEARS: [u64; 3] = [0, 57, 8_000];
 const RESTORED_NODE_ID: u64 = 1_000;
 
 const SECONDS_PER_YEAR: u64 = 365 * 86_400;
+
+/// Reports an error of such a member as a violation of `checker`, because no fault can excuse it.
+pub(crate) fn require_success(checker: &'static str, result: Result<(), impl Display>) {
+    if let Err(error) = result {
+        report!(checker, "a single member without faults has failed: {error}");
+    }
+}
 
 /// Returns the configuration of the single-member, in-memory cluster that backups are restored
 /// into.

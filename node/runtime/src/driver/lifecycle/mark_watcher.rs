@@ -3,6 +3,7 @@
 
 use crate::driver::context::Context;
 use crate::storage::mark;
+use holm_raft_core::bug;
 use std::io::{self, ErrorKind};
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,6 +23,7 @@ pub(super) struct MarkWatcher {
 impl MarkWatcher {
     /// Returns whether the mark has appeared. A failed look is repeated like one without a result.
     pub(super) fn poll(&mut self, cx: &Context) -> bool {
+        bug!(MarkOverlooked => return false);
         match self.job.as_mut().map(oneshot::Receiver::try_recv) {
             Some(Ok(Ok(()))) => return true,
             Some(Err(TryRecvError::Empty)) => return false,

@@ -161,6 +161,7 @@ async fn wait_for_long_outage(node: WeakHandle, reported: Option<u64>) -> u64 {
     let outage = &node.shared.system.outage;
     loop {
         let number = outage.wait_for_other(reported).await;
+        bug!(SubscriptionReportsEachElection => return number);
 
         // The subscription of a stopped member ends instead.
         let Some(limit) = node.upgrade().map(|node| node.default_timeout()) else {

@@ -184,6 +184,8 @@ impl<S: StateMachine> Tickets<S> {
     ) -> Result<CreateOutcome, TicketError> {
         check_size("a ticket's purpose", self.purpose.len(), Self::PURPOSE_BYTES_MAX)?;
         check_size("a ticket's payload", payload.len(), Self::PAYLOAD_BYTES_MAX)?;
+        bug!(TicketMinimumInWrongUnit =>
+            if ttl < TTL_MIN * 60 { return Err(TicketError::Lifetime { ttl }) });
         if ttl < TTL_MIN || ttl > TTL_MAX {
             return Err(TicketError::Lifetime { ttl });
         }

@@ -1,7 +1,7 @@
 //! The errors of a replica.
 
 use crate::config::stop::Stop;
-use holm_raft_core::Index;
+use holm_raft_core::{Index, bug};
 use holm_state::expiry::MISSING_DUE;
 
 /// The reason why a replica cannot continue. The error stops the member, because continuing would
@@ -89,6 +89,8 @@ impl ReplicaError {
 impl From<ReplicaError> for Stop {
     fn from(error: ReplicaError) -> Self {
         let message = error.to_string();
+        bug!(RefusedReplayReportedAsFault =>
+            if matches!(error, ReplicaError::OtherState { .. }) { return Self::Fault(message) });
         match error {
             ReplicaError::TooOld { .. }
             | ReplicaError::OtherState { .. }

@@ -101,6 +101,7 @@ impl<S: StateMachine> Replica<S> {
         #[allow(unused_mut, reason = "an injected bug modifies it")]
         let mut agreement = compare(&hashed);
         bug!(ReplayNotCompared => agreement = Agreement::Same);
+        bug!(EqualReplayRefused => agreement = Agreement::Different);
         if agreement == Agreement::Different && may_refuse {
             return Err(ReplicaError::OtherState { index, executable: stamp.executable });
         }

@@ -72,6 +72,9 @@ impl EpochTable {
 
     /// Returns the subject's epoch, or 0 if no revocation is stored for the subject.
     pub(crate) fn epoch_of(&self, subject: Subject) -> u64 {
+        bug!(RevocationHitsOtherSubjects => if !self.revoked.contains_key(&subject) {
+            return self.revoked.first().map_or(0, |(_, revocation)| revocation.epoch);
+        });
         self.revoked.get(&subject).map_or(0, |revocation| revocation.epoch)
     }
 

@@ -13,7 +13,7 @@ use super::{BackupVerifier, BackupWriter, CHUNK_BYTES};
 use crate::cluster::error::Error;
 use crate::state::replica::frozen::Encoded;
 use bytesize::ByteSize;
-use holm_raft_core::{Index, MemberId};
+use holm_raft_core::{Index, MemberId, bug};
 use holm_wal::{Disk, File, RealDisk};
 use name::Name;
 use std::io::{self, BufWriter, Write};
@@ -162,6 +162,8 @@ impl<'a> Rotation<'a> {
     /// Removes the backups that the newest one replaces, and returns their number. `needed_bytes`
     /// is the free space that the next rotation will probably need.
     fn remove_surplus(&mut self, needed_bytes: u64) -> io::Result<usize> {
+        bug!(RotatedBackupNotSynced => return Ok(0));
+
         // Even an existing backup may come from a rotation that has ended before this sync.
         self.disk.sync_directory()?;
         let count = self.backups.len();

@@ -246,6 +246,7 @@ impl AppliedState {
     fn has_outage_expired(&self, ticket: &TicketHash, now_ms: u64) -> bool {
         let Some((stage, end)) = self.state.tickets.stage_of(ticket) else { return false };
         let origin = self.local_time.outages.origin_of_ticket(&stage);
+        bug!(TicketExpiresWithoutOutage => if origin.is_none() { return true });
         origin.is_some_and(|origin| self.local_clock.at(now_ms) - origin >= LocalMs::from(end))
     }
 
