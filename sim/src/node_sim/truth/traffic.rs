@@ -12,6 +12,7 @@ use crate::node_sim::world::any_node::with_node;
 use crate::node_sim::world::member::{Member, configured};
 use crate::node_sim::world::requests::request;
 use holm_runtime::StateMachine;
+use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::time::sleep;
 
@@ -33,6 +34,8 @@ struct Totals {
     /// The highest committed index, and the highest one in any log.
     entries: u64,
     appended: u64,
+    /// The applied index of each running member.
+    applied: BTreeMap<u64, u64>,
     starts: u64,
     terms: u64,
     transfers: u64,
@@ -48,6 +51,7 @@ impl Truth<'_> {
         Totals {
             entries: log_time::last_index(),
             appended: log_time::highest_appended(),
+            applied: cluster::applied_indexes(),
             starts: sum(Activity::Start),
             terms: cluster::highest_term(),
             transfers: event_count("transfers by priority"),
@@ -113,10 +117,17 @@ impl Truth<'_> {
 
         // A lasting fault may cause a retry and a line each minute.
         let retries = changes + seconds / 60;
+
+        // Each entry of a backlog that a member has applied in the period may cause a snapshot.
+        let caught_up = after.applied.iter().filter_map(|(member, applied)| {
+            before.entries.min(*applied).checked_sub(*before.applied.get(member)?)
+        });
+        let snapshots_max = settings.members * retries + caught_up.sum::<u64>();
+
         for (amount, unit, max) in [
             (increase(|it| it.bytes), "bytes", pairs * bytes),
             (increase(|it| it.lines), "log lines", pairs * retries * LINES_PER_CHANGE),
-            (increase(|it| it.snapshots), "snapshots", settings.members * retries),
+            (increase(|it| it.snapshots), "snapshots", snapshots_max),
             (increase(|it| it.terms), "elections", elections_max),
             (new_entries, "entries", entries_max),
             (increase(|it| it.disk_operations), "disk operations", operations_max),
