@@ -490,9 +490,14 @@ impl<'a> Cluster<'a> {
         let states = self.states.entry(index).or_default();
         for other in states.iter().filter(|other| other.hash.has_same_build(&hash)) {
             ensure((other.hash.unordered() == hash.unordered()).into(), "equal states", || {
+                let edit = if other.build == member.build {
+                    ""
+                } else {
+                    "`apply` was edited without a new `STATE_VERSION`, "
+                };
                 format!(
                     "after entry {index}, the state of member {id} differs from the one that \
-                     member {} had. Usual causes: `load` keeps old data, a view sees later \
+                     member {} had. Usual causes: {edit}`load` keeps old data, a view sees later \
                      commits, `hash_state` includes receipts, or `on_upgrade` omits a new field",
                     other.member
                 )

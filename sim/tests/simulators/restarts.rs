@@ -159,12 +159,14 @@ fn only_safe_upgrade_passes() {
 
 /// Its replies do not reveal its fee.
 #[derive(Default)]
-struct Till<const FEE: u64>(u64);
+struct Till<const FEE: u64, const VERSION: u32>(u64);
 
-impl<const FEE: u64> StateMachine for Till<FEE> {
+impl<const FEE: u64, const VERSION: u32> StateMachine for Till<FEE, VERSION> {
     type Command = u64;
     type Reply = ();
     type Snapshot = u64;
+
+    const STATE_VERSION: u32 = VERSION;
 
     fn apply(&mut self, amount: u64) {
         self.0 += amount + FEE;
@@ -179,17 +181,24 @@ impl<const FEE: u64> StateMachine for Till<FEE> {
     }
 }
 
-#[test]
-fn upgrade_that_computes_another_state_fails() {
+/// Returns the violation of an upgrade that raises the fee for all entries.
+fn raise_fee<const VERSION: u32>() -> String {
     let amount = |random: &mut Random| random.between(1, 9);
     let result = check_upgrade(
-        Build::in_memory(Till::<1>::default, Workload::new(amount)),
-        Build::in_memory(Till::<2>::default, Workload::new(amount)),
+        Build::in_memory(Till::<1, 0>::default, Workload::new(amount)),
+        Build::in_memory(Till::<2, VERSION>::default, Workload::new(amount)),
         Sweep::seeds(0..20),
     );
+    result.unwrap_err().violation.says
+}
 
-    let failed = result.unwrap_err();
-    assert!(failed.violation.says.contains("this build computes another state"), "{failed}");
+#[test]
+fn upgrade_that_computes_another_state_fails() {
+    let same_version = raise_fee::<0>();
+    assert!(same_version.contains("`apply` was edited"), "{same_version}");
+
+    let next_version = raise_fee::<1>();
+    assert!(next_version.contains("this build computes another state"), "{next_version}");
 }
 
 #[test]
