@@ -107,7 +107,8 @@ impl AccessSettings {
             dir.display()
         );
         if has_certificate {
-            self.report += &format!("Its endpoint is https://{http}.\n");
+            self.report +=
+                &format!("Its endpoint is https://{http}; pass the cluster's CA with --ca.\n");
         } else if needs_certificate {
             self.warnings
                 .push(format!("the cluster uses TLS, so this member can't start yet; {hint}"));
@@ -146,6 +147,7 @@ fn certificate_pem(der: &[u8]) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::config::settings::TokenRole;
     use crate::config::token::Token;
 
     #[test]
@@ -173,6 +175,26 @@ mod tests {
 
         let settings = AccessSettings::create(report, dir.path(), "a:1", Some(Off::Off)).unwrap();
         assert!(settings.toml.contains("tls_client_ca") && !settings.toml.contains("auth"));
+    }
+
+    #[test]
+    fn report_names_the_options_that_a_client_needs() {
+        let dir = tempfile::tempdir().unwrap();
+        for name in [CERTIFICATE, PRIVATE_KEY] {
+            std::fs::write(dir.path().join(name), "").unwrap();
+        }
+
+        let token = FileToken {
+            name: "admin".to_owned(),
+            role: TokenRole::Admin,
+            prefixes: None,
+            couriers: None,
+            hash: String::new(),
+        };
+        let rules = AccessRules { tokens: [token].into(), ..AccessRules::default() };
+
+        let report = AccessSettings::from_rules(&rules, dir.path(), "north:7680").unwrap().report;
+        assert!(report.contains("--token-file") && report.contains("--ca"), "{report}");
     }
 
     #[test]

@@ -297,9 +297,15 @@ impl Problem {
         let replace = "a revocation is permanent, so ask an administrator for a new token, which \
                        `holm token new` generates";
 
+        // The gate does not tell a stranger whether this member is the witness.
+        let check = format!(
+            "if this is the witness, which has its own token, remove it from the client's \
+             endpoints; otherwise {send}"
+        );
+
         let (detail, hint) = match denied {
             Denied::Missing => (NO_TOKEN_DETAIL, send),
-            Denied::Unknown => ("this member does not know the token", send),
+            Denied::Unknown => ("this member does not know the token", &*check),
             Denied::Revoked => ("the token is revoked", replace),
         };
         Self::new(StatusCode::UNAUTHORIZED, "unauthorized", detail, hint)
