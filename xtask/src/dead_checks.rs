@@ -6,6 +6,9 @@
 //! place is a call of `ensure`, `report!` or their like, so several conditions that share one call
 //! count once.
 //!
+//! A violation also counts if the run then excuses it, for example after it has reverted disks on
+//! purpose, because it shows that the check can fail.
+//!
 //! The file of `--reached` names lines, so it is valid for only one version of the source.
 
 use crate::{cargo, output, root, run, target};
@@ -35,24 +38,23 @@ const FAILING_RUNS: [&str; 3] = [
 ];
 
 /// Mutations that reach a check in few seeds, with the simulator and one such seed. Each comment
-/// names the check. After a change of the schedules, find another seed that uses the check's
-/// feature in the coverage of `sweep --json`.
+/// names the check's file.
 const RARE_SEEDS: [(&str, &str, u64); 15] = [
-    ("AppliedOutOfOrder", "short", 524), // Members apply other store entries.
-    ("BackupWaitsForNextEntry", "node", 132_631), // A request to an idle member hangs.
-    ("BatchAppliedInPart", "short", 545), // A batch is not atomic.
-    ("CheckQuorumNeedsAll", "node", 132_730), // A lost follower deposes the leader.
-    ("ClaimMarginAdded", "short", 70),   // A claim differs from its request.
-    ("KeyUnwrappedAsFirst", "short", 41), // A new session key does not seal.
-    ("LateHeartbeatStartsElection", "node", 132_741), // Loss causes an election.
-    ("MembersSkipReadIndex", "node", 132_667), // The list of members is stale.
-    ("ProposalSometimesLost", "node", 132_467), // A write fails on a thin link.
-    ("RefusedTicketBlamesTtl", "node", 132_782), // A ticket's error after an outage.
-    ("RefusedTicketBlamesTtl", "short", 99), // A withdrawal's error.
-    ("ResponseGoesToNewestCall", "short", 37), // A call gets another response.
-    ("SentCallRefused", "short", 37),    // A refused call is served.
-    ("TicketExpiresWithoutOutage", "node", 132_815), // A valid join ticket is refused.
-    ("WitnessAlwaysActive", "node", 132_467), // A thin link ends the redundancy.
+    ("AppliedOutOfOrder", "short", 524),              // store.rs
+    ("BackupWaitsForNextEntry", "node", 132_631),     // resources.rs
+    ("BatchAppliedInPart", "short", 545),             // outcomes.rs
+    ("CheckQuorumNeedsAll", "node", 132_730),         // quiet.rs
+    ("ClaimMarginAdded", "short", 70),                // claims.rs
+    ("KeyUnwrappedAsFirst", "short", 41),             // tokens.rs
+    ("LateHeartbeatStartsElection", "node", 132_741), // quiet.rs
+    ("MembersSkipReadIndex", "node", 132_667),        // operations.rs
+    ("ProposalSometimesLost", "node", 132_467),       // thin_link.rs
+    ("RefusedTicketBlamesTtl", "node", 132_782),      // outage.rs
+    ("RefusedTicketBlamesTtl", "short", 99),          // tickets.rs
+    ("ResponseGoesToNewestCall", "short", 37),        // rpc.rs
+    ("SentCallRefused", "short", 37),                 // rpc.rs
+    ("TicketExpiresWithoutOutage", "node", 132_815),  // process.rs
+    ("WitnessAlwaysActive", "node", 132_467),         // thin_link.rs
 ];
 
 /// The functions and macros that report a violation.
@@ -84,7 +86,8 @@ pub(super) fn list(record: Option<&Path>) -> Result<(), String> {
 
     if dead > 0 {
         return Err(format!(
-            "{dead} of {total} checks never failed; add a mutation or a test, or delete the check"
+            "{dead} of {total} checks never failed; renew a seed that no longer reaches its check, \
+             add a mutation or a test, or delete the check"
         ));
     }
     println!("each of {total} checks has failed at least once");

@@ -268,7 +268,7 @@ holm_raft_core::mutations! {
     BackupWithoutRetries,
     /// A rotation of backups overlooks the application's commands.
     RotationOverlooksWrites,
-    /// A rotation returns before the name of its backup is durable.
+    /// A rotation returns before it has synced the directory, and removed old backups.
     RotatedBackupNotSynced,
     /// The note of an entry names the leader instead of the member that accepted the request.
     NoteNamesLeader,

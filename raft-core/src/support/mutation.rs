@@ -251,7 +251,7 @@ mutations! {
     PreVoteDoesNotWake,
     /// A request does not wake a quiet follower.
     RequestDoesNotWake,
-    /// A quiet follower campaigns as soon as a heartbeat is a quarter of its interval late.
+    /// A quiet follower campaigns without a pre-vote once a heartbeat is a quarter interval late.
     LateHeartbeatStartsElection,
     /// A leader that wakes checks its quorum before the followers have had a timeout to respond.
     WakingLeaderChecksQuorumAtOnce,

@@ -291,6 +291,8 @@ fn format_row(result: &SearchResult, starts: u64, seeds: u64) -> String {
     let caught = result.seeds.len() as u64;
     let caught_by = if caught == 0 && result.reached == 0 {
         format!("unreached in {seeds} seeds")
+    } else if caught == 0 {
+        format!("not caught in {seeds} seeds")
     } else if caught < starts {
         // An earlier search may have caught the mutation, but one search missed it.
         format!("{}; not in {seeds} seeds from another start", checkers.join(", "))

@@ -482,6 +482,7 @@ pub async fn renew_with_token(
 /// As for [`Claim::release`].
 pub async fn release_with_token(node: &Handle, fence: Fence) -> Result<(), ClaimError> {
     check_key(&fence.key)?;
+    bug!(ReleaseKeepsClaim => return Ok(()));
     let command = Command::Release { key: fence.key.to_vec(), token: fence.token };
     node.propose_claim(command).await.map(drop)
 }

@@ -279,6 +279,11 @@ impl<S: StateMachine> Replica<S> {
             Dedup::Keyed(key) => self.system.retries().find(key, now),
             Dedup::InSession(position) => self.system.retries().find_in_session(position, now),
         };
+        bug!(RetryTakenForOtherCommand =>
+        if matches!((&envelope.dedup, &cached), (Dedup::Keyed(_), Ok(Some(_)))) {
+            return Ok(Err(RequestError::KeyReused));
+        });
+
         match cached {
             Ok(None) => {}
             Ok(Some(first)) => {

@@ -137,8 +137,6 @@ impl RetryCache {
         bug!(ReusedKeyAccepted => if let Some(entry) = found {
             return Ok(Some(entry.cached.clone()));
         });
-        bug!(RetryTakenForOtherCommand =>
-            if found.is_some() { return Err(RequestError::KeyReused) });
 
         match found {
             Some(entry) if entry.fingerprint == key.fingerprint => Ok(Some(entry.cached.clone())),

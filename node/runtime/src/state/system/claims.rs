@@ -127,7 +127,6 @@ impl ClaimTable {
             }
             Command::Release { key, token } => {
                 bug!(StaleTokenReleases => self.claims.remove(&key););
-                bug!(ReleaseKeepsClaim => return Reply::NotHeld);
                 if self.claims.get(&key).is_some_and(|grant| grant.token == token) {
                     self.claims.remove(&key);
                 }
