@@ -178,7 +178,7 @@ impl Configuration {
         if is_joint { self.nodes_with_role(&[Voter, Outgoing, Demoted]) } else { Vec::new() }
     }
 
-    fn nodes_with_role(&self, roles: &[MemberRole]) -> Vec<u64> {
+    pub(crate) fn nodes_with_role(&self, roles: &[MemberRole]) -> Vec<u64> {
         let matching = self.members.iter().filter(|member| roles.contains(&member.role));
         matching.map(|member| member.node).collect()
     }

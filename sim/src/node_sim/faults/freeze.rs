@@ -130,14 +130,14 @@ impl Nemesis {
             return;
         }
 
-        let Some((contact, id)) = self.any_node().zip(self.pick(working.into_iter())) else {
+        let Some((contact, id)) = self.any_node().zip(self.pick(working.iter().copied())) else {
             return;
         };
 
         // Such a change can't commit, so the request also fails if the leader has appended it.
-        let had_vote = votes_in_all_logs(id);
+        let was_demoted = has_harmful_demotion(id, &working);
         let result = contact.change_members(Change::Demote { node: id }, None).await;
-        let is_refused = result.is_err() && (votes_in_all_logs(id) || !had_vote);
+        let is_refused = result.is_err() && (was_demoted || !has_harmful_demotion(id, &working));
         ensure(is_refused, "changes count only working disks", || {
             format!("member {id} loses its vote, which leaves no quorum with working disks")
         });
@@ -145,9 +145,12 @@ impl Nemesis {
     }
 }
 
-/// Whether no configuration that may be in force has begun to take away a member's vote.
-fn votes_in_all_logs(id: u64) -> bool {
-    configurations::in_force().iter().all(|configuration| {
-        configuration.member(id).is_some_and(|member| member.role == MemberRole::Voter)
+/// Whether any log has taken away the vote of `id`, and left no majority of `working` voters. One
+/// remains if `id` has lost its storage, and a failed witness loses its vote too.
+fn has_harmful_demotion(id: u64, working: &[u64]) -> bool {
+    configurations::in_force().iter().any(|configuration| {
+        let voters = configuration.nodes_with_role(&[MemberRole::Voter, MemberRole::Incoming]);
+        let working_count = voters.iter().filter(|voter| working.contains(voter)).count();
+        !voters.contains(&id) && 2 * working_count <= voters.len()
     })
 }
