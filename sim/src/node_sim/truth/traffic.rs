@@ -34,8 +34,8 @@ struct Totals {
     /// The highest committed index, and the highest one in any log.
     entries: u64,
     appended: u64,
-    /// The applied index of each running member.
-    applied: BTreeMap<u64, u64>,
+    /// The applied index and the number of snapshots of each running member.
+    progress: BTreeMap<u64, (u64, u64)>,
     starts: u64,
     terms: u64,
     transfers: u64,
@@ -48,10 +48,12 @@ struct Totals {
 impl Truth<'_> {
     fn totals(&self) -> Totals {
         let sum = |kind| self.members.iter().map(|it| activity::count(it.node, kind)).sum();
+        let with_snapshots =
+            |(id, applied)| (id, (applied, activity::count(id, Activity::Snapshot)));
         Totals {
             entries: log_time::last_index(),
             appended: log_time::highest_appended(),
-            applied: cluster::applied_indexes(),
+            progress: cluster::applied_indexes().into_iter().map(with_snapshots).collect(),
             starts: sum(Activity::Start),
             terms: cluster::highest_term(),
             transfers: event_count("transfers by priority"),
@@ -118,9 +120,12 @@ impl Truth<'_> {
         // A lasting fault may cause a retry and a line each minute.
         let retries = changes + seconds / 60;
 
-        // Each entry of a backlog that a member has applied in the period may cause a snapshot.
-        let caught_up = after.applied.iter().filter_map(|(member, applied)| {
-            before.entries.min(*applied).checked_sub(*before.applied.get(member)?)
+        // Each entry of a backlog that a member has applied in the period excuses one of its
+        // own snapshots.
+        let caught_up = after.progress.iter().filter_map(|(member, (applied, snapshots))| {
+            let (applied_before, snapshots_before) = before.progress.get(member)?;
+            let backlog = before.entries.min(*applied).checked_sub(*applied_before)?;
+            Some(backlog.min(snapshots.saturating_sub(*snapshots_before)))
         });
         let snapshots_max = settings.members * retries + caught_up.sum::<u64>();
 
