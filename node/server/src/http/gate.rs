@@ -297,7 +297,7 @@ impl Problem {
         let replace = "a revocation is permanent, so ask an administrator for a new token, which \
                        `holm token new` generates";
 
-        // The gate does not tell a stranger whether this member is the witness.
+        // The gate does not tell an unknown client whether this member is the witness.
         let check = format!(
             "if this is the witness, which has its own token, remove it from the client's \
              endpoints; otherwise {send}"
